@@ -154,13 +154,18 @@ async fn round(leading: &LeaderContext, mut tracked: ByWorkload<Tracked>) -> ByW
     tracked
 }
 
-async fn report_rejection(leading: &LeaderContext, client: &Client, (kind, key): (&'static str, &Key), why: &Status) {
+async fn report_rejection(
+    leading: &LeaderContext,
+    client: &Client,
+    (kind, key): (&'static str, &Key),
+    rejection: &Status,
+) {
     let resource = Resource::new("apps", "v1", &format!("{}s", kind.to_lowercase()));
     let Some(uid) = leading.view.read().identity_at(&resource, key).map(|workload| workload.uid.clone()) else {
         return;
     };
 
-    let message = format!("Skiff cannot roll this workload or roll it back until its update is accepted: {why}");
+    let message = format!("Skiff cannot roll this workload or roll it back until its update is accepted: {rejection}");
     let note = EventNote {
         resource,
         kind: kind.into(),

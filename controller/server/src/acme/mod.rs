@@ -48,7 +48,7 @@ const TURN: Duration = Duration::from_secs(1);
 struct AcmeController {
     leading: LeaderContext,
     client: Client,
-    beats: Arc<Heartbeats>,
+    heartbeats: Arc<Heartbeats>,
     pace: OrderLimiter,
     renewal_info: RenewalInfo,
     /// The Secrets that have a failure in the store.
@@ -65,7 +65,7 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let mut controller = AcmeController {
         client: leading.client(MANAGER),
         leading,
-        beats: server.heartbeats.clone(),
+        heartbeats: server.heartbeats.clone(),
         stored: failures.keys().cloned().collect(),
         pace: OrderLimiter::resume(failures),
         renewal_info: RenewalInfo::default(),
@@ -153,12 +153,12 @@ impl AcmeController {
     /// A hash of all inputs of an order. A change of any of them resets the backoff.
     fn situation(&mut self, key: &Key, wish: &CertificateRequest) -> String {
         let view = self.leading.view.read();
-        let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|one| &one.identity.resource_version);
+        let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|config| &config.identity.resource_version);
         if self.pace.follow_config(config.map_or("", String::as_str)) {
             self.renewal_info = RenewalInfo::default();
         }
 
-        let secret = view.secrets.get(key).map(|one| &one.identity.resource_version);
+        let secret = view.secrets.get(key).map(|secret| &secret.identity.resource_version);
         hex::encode(&Sha256::digest(format!("{:?}", (&wish.hosts, &wish.rejection, config, secret)))[..16])
     }
 
@@ -297,7 +297,7 @@ impl AcmeController {
                 "this namespace has ordered too many certificates within an hour"
             );
             attempt.severity = Severity::Order;
-            order::certificate(&account, hosts, replaces, (&self.client, &self.leading, &self.beats)).await
+            order::certificate(&account, hosts, replaces, (&self.client, &self.leading, &self.heartbeats)).await
         };
         let ordered = timeout(ORDER_TIMEOUT, ordering).await;
 

@@ -23,15 +23,16 @@ pub async fn certificate(
     account: &Account,
     hosts: &BTreeSet<String>,
     replaces: Option<CertificateIdentifier<'static>>,
-    (client, leading, beats): (&Client, &LeaderContext, &Heartbeats),
+    (client, leading, heartbeats): (&Client, &LeaderContext, &Heartbeats),
 ) -> anyhow::Result<[String; 2]> {
     let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
     let mut order = place(account, &names, replaces).await.context("ordering")?;
     let responses = challenges(&mut order, false).await?.join("\n");
     let revision = secrets::write(client, &acme::challenges(), Secret::CHALLENGES, &[("token", &responses)]).await?;
     let applied =
-        || beats.least_applied(leading.view.read().nodes.iter().map(|(key, _)| key.name.as_str()), Instant::now());
-    let (begun, mut period) = (Instant::now(), tokio::time::interval(Duration::from_millis(100)));
+        || heartbeats.least_applied(leading.view.read().nodes.iter().map(|(key, _)| key.name.as_str()), Instant::now());
+    let begun = Instant::now();
+    let mut period = tokio::time::interval(Duration::from_millis(100));
     while applied() < revision && begun.elapsed() < NODE_SYNC_TIMEOUT {
         period.tick().await;
     }
@@ -82,12 +83,14 @@ fn validation_failed(reason: &str) -> anyhow::Error {
 
 /// Returns the key authorizations of pending challenges. If they `are_served`, also requests validation.
 async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<String>> {
-    let (mut all, mut responses) = (order.authorizations(), Vec::new());
-    while let Some(one) = all.next().await {
-        let mut one = one.context("reading the authorizations")?;
-        if one.status == AuthorizationStatus::Pending {
-            let mut challenge =
-                one.challenge(ChallengeType::Http01).context("the ACME server offers no HTTP-01 challenge")?;
+    let mut all = order.authorizations();
+    let mut responses = Vec::new();
+    while let Some(authorization) = all.next().await {
+        let mut authorization = authorization.context("reading the authorizations")?;
+        if authorization.status == AuthorizationStatus::Pending {
+            let mut challenge = authorization
+                .challenge(ChallengeType::Http01)
+                .context("the ACME server offers no HTTP-01 challenge")?;
             responses.push(challenge.key_authorization().as_str().to_owned());
             if are_served {
                 challenge.set_ready().await.context("requesting validation")?;
@@ -101,8 +104,10 @@ async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<S
 async fn validation_error(order: &mut Order) -> Option<String> {
     let mut all = order.authorizations();
     loop {
-        let mut one = all.next().await?.ok()?;
-        if let Some(problem) = one.refresh().await.ok()?.challenges.iter().find_map(|tried| tried.error.as_ref()) {
+        let mut authorization = all.next().await?.ok()?;
+        if let Some(problem) =
+            authorization.refresh().await.ok()?.challenges.iter().find_map(|tried| tried.error.as_ref())
+        {
             return problem.detail.clone();
         }
     }

@@ -27,13 +27,17 @@ pub fn entry(secret: &Value, name: &str) -> Option<Vec<u8>> {
 
 /// Sets these entries and returns the resulting revision.
 pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &str)]) -> anyhow::Result<u64> {
-    let (kind, found) = (kind("secrets")?, read(client, key).await?);
-    let (is_new, metadata) = (found.is_none(), json!({"name": key.name, "annotations": {ANNOTATION: "true"}}));
+    let kind = kind("secrets")?;
+    let found = read(client, key).await?;
+    let is_new = found.is_none();
+
+    let metadata = json!({"name": key.name, "annotations": {ANNOTATION: "true"}});
     let mut secret =
         found.unwrap_or(json!({"apiVersion": "v1", "kind": "Secret", "type": type_, "metadata": metadata}));
     for (name, text) in entries {
         secret["data"][*name] = base64::encode(text.as_bytes()).into();
     }
+
     let written = match is_new {
         true => client.create(&kind, &key.namespace, secret).await,
         false => client.update(&kind, &key.namespace, secret).await,

@@ -1,8 +1,7 @@
 //! Serves [`debug::PATH`]: the tasks, log levels and logs of every machine. It needs no quorum.
 
 use crate::ServerState;
-use crate::messaging::relay;
-use crate::messaging::tunnel;
+use crate::messaging::{relay, tunnel};
 use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::response::{IntoResponse as _, Response};

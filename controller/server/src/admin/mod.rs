@@ -6,11 +6,9 @@
 mod debug;
 pub mod upgrade;
 
-use crate::ServerState;
-use crate::backup;
 use crate::credentials::token_keys;
 use crate::messaging::response::error_response;
-use crate::settings;
+use crate::{ServerState, alerts, backup, settings, storage, volumes};
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
@@ -21,8 +19,8 @@ use std::sync::Arc;
 
 const PREFIX: &str = "/skiff/admin/";
 
-pub fn service(shared: &Arc<ServerState>) -> Service {
-    Service(Arc::new(AdminService(shared.clone())))
+pub fn service(server: &Arc<ServerState>) -> Service {
+    Service(Arc::new(AdminService(server.clone())))
 }
 
 struct AdminService(Arc<ServerState>);
@@ -41,21 +39,21 @@ impl ExtraService for AdminService {
     }
 
     fn handle(&self, request: Request<Body>, _: PermissionCheck) -> BoxFuture<'static, Response> {
-        let shared = self.0.clone();
-        Box::pin(async move { route(shared, request).await.unwrap_or_else(|status| error_response(&status)) })
+        let server = self.0.clone();
+        Box::pin(async move { route(server, request).await.unwrap_or_else(|status| error_response(&status)) })
     }
 }
 
-async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+async fn route(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     match request.uri().path()[PREFIX.len()..].split('/').next() {
-        Some("alerts") => crate::alerts::handle(&shared, request).await,
-        Some("backup") => backup::handle(shared, request).await,
-        Some("debug") => debug::handle(&shared, request).await,
-        Some("settings") => settings::sync::handle(&shared).await,
-        Some("storage") => crate::storage::handle(&shared, request).await,
-        Some("token-keys") => token_keys::handle(shared, request).await,
-        Some("upgrade") => upgrade::handle(shared, request).await,
-        Some("volumes") => crate::volumes::handle(&shared, request).await,
+        Some("alerts") => alerts::handle(&server, request).await,
+        Some("backup") => backup::handle(server, request).await,
+        Some("debug") => debug::handle(&server, request).await,
+        Some("settings") => settings::sync::handle(&server).await,
+        Some("storage") => storage::handle(&server, request).await,
+        Some("token-keys") => token_keys::handle(server, request).await,
+        Some("upgrade") => upgrade::handle(server, request).await,
+        Some("volumes") => volumes::handle(&server, request).await,
         _ => Err(Status::failure(404, "NotFound", "this server does not support the request; upgrade it")),
     }
 }

@@ -5,8 +5,7 @@
 //! server has staged, which saves the client an upload.
 
 use crate::ServerState;
-use crate::messaging::relay;
-use crate::messaging::tunnel;
+use crate::messaging::{relay, tunnel};
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, Request};
@@ -29,27 +28,29 @@ pub struct ServerList {
     pub servers: Vec<String>,
 }
 
-pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
+
     match (head.method, &path.splitn(4, '/').collect::<Vec<_>>()[..]) {
         (Method::GET, [""]) => {
-            let servers: Vec<_> = shared.store.members().into_iter().map(|member| member.name).collect();
-            Ok(axum::Json(ServerList { server: shared.options.name.clone(), servers }).into_response())
+            let servers: Vec<_> = server.store.members().into_iter().map(|member| member.name).collect();
+            Ok(axum::Json(ServerList { server: server.options.name.clone(), servers }).into_response())
         }
         (Method::POST, ["", kind @ ("servers" | "nodes"), name, action]) => {
             let (action, body) = match action.strip_prefix("copy/") {
                 Some(sha256) => (format!("stage/{sha256}"), staged(sha256).await?),
                 None => ((*action).to_owned(), body),
             };
+
             match *kind {
-                "nodes" => Ok(axum::Json(on_node(&shared, name, &action, body).await?).into_response()),
-                _ if *name == shared.options.name => {
-                    Ok(axum::Json(here(&shared, &action, body).await?).into_response())
+                "nodes" => Ok(axum::Json(on_node(&server, name, &action, body).await?).into_response()),
+                _ if *name == server.options.name => {
+                    Ok(axum::Json(here(&server, &action, body).await?).into_response())
                 }
                 _ => {
                     relay::to_server(
-                        &shared,
+                        &server,
                         name,
                         "system:skiff-upgrade",
                         &format!("{PATH}/servers/{name}/{action}"),
@@ -70,26 +71,26 @@ async fn staged(sha256: &str) -> Result<Body, Status> {
     Ok(Body::from_stream(ReaderStream::with_capacity(file, 256 << 10)))
 }
 
-async fn here(shared: &ServerState, action: &str, body: Body) -> Result<MachineStatus, Status> {
+async fn here(server: &ServerState, action: &str, body: Body) -> Result<MachineStatus, Status> {
     let status = upgrade::handle(action, body.into_data_stream()).await;
     let mut status = status.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?;
-    status.has_agent = shared.options.agent_flags.is_some();
-    status.is_leader = shared.store.leadership().borrow().is_leader();
+    status.has_agent = server.options.agent_flags.is_some();
+    status.is_leader = server.store.leadership().borrow().is_leader();
     if action == "status" {
-        status.problem = check_health(shared, &status).await.err();
+        status.problem = check_health(server, &status).await.err();
     }
     Ok(status)
 }
 
-async fn check_health(shared: &ServerState, own: &MachineStatus) -> Result<(), String> {
-    shared.client().map_err(|_| "its API is starting")?;
-    if !matches!(timeout(QUORUM_TIMEOUT, shared.store.barrier()).await, Ok(Ok(()))) {
+async fn check_health(server: &ServerState, own: &MachineStatus) -> Result<(), String> {
+    server.client().map_err(|_| "its API is starting")?;
+    if !matches!(timeout(QUORUM_TIMEOUT, server.store.barrier()).await, Ok(Ok(()))) {
         return Err("its store has no quorum, or has not caught up".into());
     }
     if !own.has_agent {
         return Ok(());
     }
-    let agent = on_node(shared, &shared.options.name, "status", Body::empty()).await;
+    let agent = on_node(server, &server.options.name, "status", Body::empty()).await;
     let agent = agent.map_err(|_| "its agent has not connected")?;
     if agent.sha256 != own.sha256 {
         return Err("its agent runs another binary".into());
@@ -97,9 +98,9 @@ async fn check_health(shared: &ServerState, own: &MachineStatus) -> Result<(), S
     agent.problem.map_or(Ok(()), Err)
 }
 
-async fn on_node(shared: &ServerState, name: &str, action: &str, body: Body) -> Result<MachineStatus, Status> {
+async fn on_node(server: &ServerState, name: &str, action: &str, body: Body) -> Result<MachineStatus, Status> {
     let request = Request::post(format!("/upgrade/{action}")).body(body).map_err(Status::internal_error)?;
-    let (head, body) = tunnel::request(shared, name, request).await?.into_parts();
+    let (head, body) = tunnel::request(server, name, request).await?.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await;
     let body = body.map_err(|error| Status::service_unavailable(error.to_string()))?;
     if !head.status.is_success() {

@@ -55,7 +55,7 @@ pub fn decrypt(server: &ServerState, encrypted: &[u8]) -> anyhow::Result<Receive
         return Ok(Receivers::new());
     }
 
-    let opened = server.sealing.ring.open(RECEIVERS.as_bytes(), encrypted);
+    let opened = server.key_manager.ring.open(RECEIVERS.as_bytes(), encrypted);
     let opened = opened.context("cannot decrypt the receivers of alerts; see `skiff secrets-encrypt status`")?;
 
     // The parser's error could quote a URL.

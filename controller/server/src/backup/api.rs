@@ -41,59 +41,62 @@ fn failed(error: anyhow::Error) -> Status {
     Status::failure(500, "InternalError", format!("{error:#}"))
 }
 
-pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     let (request, body) = request.into_parts();
     match (request.method, request.uri.path()) {
         (Method::GET, ARCHIVE) => {
             let Query(contents) = Query::try_from_uri(&request.uri).map_err(|e| Status::bad_request(e.body_text()))?;
-            Ok(stream(shared, contents))
+            Ok(stream(server, contents))
         }
-        (Method::POST, NOW) => Ok(Json(take(&shared).await.map_err(failed)?).into_response()),
+        (Method::POST, NOW) => Ok(Json(take(&server).await.map_err(failed)?).into_response()),
         (Method::POST, EXPORTED) => {
             let body = axum::body::to_bytes(body, EXPORT_BYTES_MAX).await;
             let body = body.map_err(|error| Status::bad_request(error.to_string()))?;
             let export = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
-            status::note_export(&shared, export).await.map_err(failed)?;
+
+            status::note_export(&server, export).await.map_err(failed)?;
             Ok(Json(json!({})).into_response())
         }
         (Method::GET, STATUS) => {
-            if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&shared)).await.is_err() {
+            if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&server)).await.is_err() {
                 tracing::debug!("the backup folder is slow, so its last known content is reported");
             }
-            Ok(Json(status::of_cluster(&shared).await.map_err(failed)?).into_response())
+            Ok(Json(status::of_cluster(&server).await.map_err(failed)?).into_response())
         }
-        (Method::GET, BUCKET) => match &shared.options.backup.bucket {
+        (Method::GET, BUCKET) => match &server.options.backup.bucket {
             Some(bucket) => Ok(Json(bucket.list().await.map_err(failed)?).into_response()),
             None => Ok(Json(json!([])).into_response()),
         },
         (method @ (Method::GET | Method::POST), RECOVER) => {
-            if let Ok(Ok(())) = tokio::time::timeout(QUORUM_TIMEOUT, shared.store.barrier()).await {
+            if let Ok(Ok(())) = tokio::time::timeout(QUORUM_TIMEOUT, server.store.barrier()).await {
                 let message = "the servers have a quorum, so there is nothing to recover; to drop a lost server, use `skiff member rm`";
                 return Err(Status::failure(409, "Conflict", message));
             }
-            let warnings = recover_check::run(&shared).await?;
+
+            let warnings = recover_check::run(&server).await?;
             if method == Method::POST {
-                let _delay = shared.delay_exit();
-                shared.recovery.notify_one();
+                let _delay = server.delay_exit();
+                server.recovery.notify_one();
             }
-            Ok(Json(json!({"server": shared.options.name, "warnings": warnings})).into_response())
+
+            Ok(Json(json!({"server": server.options.name, "warnings": warnings})).into_response())
         }
         _ => Err(Status::no_such_resource()),
     }
 }
 
-async fn take(shared: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
-    let (path, summary) = folder::save(shared.clone(), MANUAL).await?;
-    let uploaded = upload::run(shared, MANUAL).await;
+async fn take(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
+    let (path, summary) = folder::save(server.clone(), MANUAL).await?;
+    let uploaded = upload::run(server, MANUAL).await;
     scheduled::UPLOAD_DUE.notify_one();
 
-    status::refresh(shared).await;
-    if let Err(error) = status::publish(shared).await {
+    status::refresh(server).await;
+    if let Err(error) = status::publish(server).await {
         tracing::warn!("other servers do not list the new backup yet: {error:#}");
     }
 
-    let schedule = &shared.options.backup;
-    let server = &shared.options.name;
+    let schedule = &server.options.backup;
+    let server_name = &server.options.name;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let url = schedule.bucket.as_ref().filter(|_| uploaded.is_ok()).map(|bucket| format!("{}/{name}", bucket.url()));
 
@@ -105,15 +108,15 @@ async fn take(shared: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
     let torn = summary.data().filter(|volume| volume.copy == VolumeCopy::WhileInUse);
     let torn: Vec<_> = torn.map(ToString::to_string).collect();
     let mut gaps = summary.gaps(schedule.contents);
-    let is_local = shared.backups.borrow().scope.is_some_and(|scope| !scope.is_remote);
-    gaps.extend(is_local.then(|| skiff_backup::same_machine_gap(server)));
+    let is_local = server.backups.borrow().scope.is_some_and(|scope| !scope.is_remote);
+    gaps.extend(is_local.then(|| skiff_backup::same_machine_gap(server_name)));
 
     Ok(
-        json!({"name": name, "server": server, "path": path, "url": url, "warning": warning, "torn": torn, "gaps": gaps}),
+        json!({"name": name, "server": server_name, "path": path, "url": url, "warning": warning, "torn": torn, "gaps": gaps}),
     )
 }
 
-fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {
+fn stream(server: Arc<ServerState>, contents: Contents) -> Response {
     let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
     let output = SyncIoBridge::new(writer);
     let abandoned = CancellationToken::new();
@@ -123,6 +126,6 @@ fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {
     });
 
     // The archive itself reports a failure to the client.
-    drop(worker::in_background(move || create::write(&shared, contents, None, &abandoned, output)));
+    drop(worker::in_background(move || create::write(&server, contents, None, &abandoned, output)));
     ([("content-type", "application/gzip")], Body::from_stream(body)).into_response()
 }

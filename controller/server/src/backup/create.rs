@@ -5,6 +5,7 @@ use super::incremental::Run;
 use super::worker::{STALL_MAX, wait};
 use super::{data, folders, reader};
 use crate::ServerState;
+use crate::images::catalog;
 use crate::messaging::tunnel;
 use anyhow::{Context as _, bail, ensure};
 use axum::body::Body;
@@ -56,21 +57,21 @@ fn paced<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
 ///
 /// It fails once `abandoned` is cancelled.
 pub(super) fn write(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     contents: Contents,
     run: Option<Run>,
     abandoned: &CancellationToken,
     output: impl Write,
 ) -> anyhow::Result<Summary> {
-    let is_incremental = run.is_some() && shared.options.backup.incremental.volumes;
-    let mut archive = Writer::new(output, &manifest(shared, contents, is_incremental))?;
-    let result = write_entries(shared, contents, run, abandoned, &mut archive);
+    let is_incremental = run.is_some() && server.options.backup.incremental.volumes;
+    let mut archive = Writer::new(output, &manifest(server, contents, is_incremental))?;
+    let result = write_entries(server, contents, run, abandoned, &mut archive);
     let finished = archive.finish(&result);
     result.and_then(|summary| Ok(finished.map(|()| summary)?))
 }
 
-fn manifest(shared: &ServerState, contents: Contents, is_incremental: bool) -> Manifest {
-    let options = &shared.options;
+fn manifest(server: &ServerState, contents: Contents, is_incremental: bool) -> Manifest {
+    let options = &server.options;
     let flags = [
         ("cluster-cidr", vec![options.cluster_cidr.clone()]),
         ("service-cidr", vec![options.service_cidr.clone()]),
@@ -79,7 +80,7 @@ fn manifest(shared: &ServerState, contents: Contents, is_incremental: bool) -> M
         ("registry-name", options.registry_names.clone()),
     ];
 
-    let view = shared.view.read();
+    let view = server.view.read();
     let has_replicated_storage = !view.storage_machines().is_empty()
         || view.persistent_volumes.values().any(|volume| image_of(volume).is_some());
     Manifest {
@@ -87,50 +88,54 @@ fn manifest(shared: &ServerState, contents: Contents, is_incremental: bool) -> M
         version: skiff_daemon::process::version().into(),
         created: jiff::Timestamp::now(),
         server: options.name.clone(),
-        servers: shared.store.members().into_iter().map(|member| member.name).collect(),
+        servers: server.store.members().into_iter().map(|member| member.name).collect(),
         flags: flags.map(|(flag, values)| (flag.to_owned(), values)).into(),
         contents,
     }
 }
 
 fn write_entries(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     contents: Contents,
     run: Option<Run>,
     abandoned: &CancellationToken,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<Summary> {
-    let (dir, store) = (shared.options.data_dir.join("server"), shared.store.clone());
+    let dir = server.options.data_dir.join("server");
+    let store = server.store.clone();
     let is_current = wait(async move { tokio::time::timeout(QUORUM_TIMEOUT, store.barrier()).await })?;
     ensure!(matches!(is_current, Ok(Ok(()))), "the servers have no quorum; see `skiff status`");
 
     // Before the snapshot, so that a restored cluster knows every folder that has existed.
-    let state = shared.clone();
+    let state = server.clone();
     wait(async move { folders::sync(&state).await })?.context("listing the folders of Compose projects")?;
 
-    let _blobs_stay = Handle::current().block_on(shared.images.suspend_collection());
+    let _blobs_stay = Handle::current().block_on(server.images.suspend_collection());
     let files = cluster_files(&dir)?;
-    let store = shared.store.clone();
+    let store = server.store.clone();
     let chunks = wait(async move { store.export().await })??;
     let chunks = futures_util::stream::iter(paced(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
     archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
+
     // The snapshot must not need a key that the archive lacks.
     let keys = |files: &BTreeMap<String, Vec<u8>>| {
         files.iter().filter(|(name, _)| !name.contains('/')).map(|(_, key)| key.clone()).collect::<Vec<_>>()
     };
     ensure!(keys(&files) == keys(&cluster_files(&dir)?), "a key was rotated during the backup; try again");
     files.iter().try_for_each(|(name, content)| archive.add(&format!("{SERVER_FILES}/{name}"), content))?;
-    let has_images = contents.images || run.is_some() && shared.options.backup.incremental.images;
-    let mut summary = summarize(shared, has_images)?;
+
+    let has_images = contents.images || run.is_some() && server.options.backup.incremental.images;
+    let mut summary = summarize(server, has_images)?;
     for blob in skiff_backup::list_folder(&dir.join(BLOBS))?.iter().filter(|_| contents.images) {
         let reading = || format!("reading {}", blob.location);
         let file = std::fs::File::open(&blob.location).with_context(reading)?;
         archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(reading)?;
     }
+
     for volume in summary.wanted_data().filter(|_| contents.volumes) {
         ensure!(!abandoned.is_cancelled(), Stopped::Abandoned);
-        let budget = Budget::start(shared.options.backup.volume_timeout, abandoned);
-        volume.copy = copy_volume(shared, volume, &budget, archive)?;
+        let budget = Budget::start(server.options.backup.volume_timeout, abandoned);
+        volume.copy = copy_volume(server, volume, &budget, archive)?;
     }
 
     if let Some(run) = run {
@@ -146,13 +151,17 @@ fn write_entries(
 
 /// Reads the keys and the manifests in `server/`, by relative path.
 fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-    let (mut files, mut folders) = (BTreeMap::new(), vec![String::new()]);
+    let mut files = BTreeMap::new();
+    let mut folders = vec![String::new()];
+
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(dir.join(&folder))? {
             let entry = entry?;
-            let (own, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
-            let name = format!("{folder}{own}");
-            if own.starts_with('.') || MACHINE_FILES.contains(&name.as_str()) {
+            let file_name = entry.file_name().to_string_lossy().into_owned();
+            let path = entry.path();
+            let name = format!("{folder}{file_name}");
+
+            if file_name.starts_with('.') || MACHINE_FILES.contains(&name.as_str()) {
                 continue;
             }
             if path.is_file() {
@@ -162,17 +171,18 @@ fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
             }
         }
     }
+
     Ok(files)
 }
 
 /// Lists the cluster's images and volumes, before they are copied.
-fn summarize(shared: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summary> {
-    let store = shared.store.clone();
-    let images = wait(async move { crate::images::catalog::all(&store).await })??;
-    let missing = images.iter().filter(|image| has_images && !shared.images.has_all_of(image));
+fn summarize(server: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summary> {
+    let store = server.store.clone();
+    let images = wait(async move { catalog::all(&store).await })??;
+    let missing = images.iter().filter(|image| has_images && !server.images.has_all_of(image));
     let missing_images = missing.map(|image| image.reference.clone()).collect();
 
-    let state = shared.clone();
+    let state = server.clone();
     let (volumes, data) = wait(async move { anyhow::Ok((volumes(&state).await?, data::list(&state).await?)) })??;
     let mut summary = Summary {
         images: images.into_iter().map(|image| image.reference).collect(),
@@ -198,7 +208,7 @@ fn summarize(shared: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summ
 }
 
 /// Lists the cluster's `local-path` and replicated volumes.
-pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>> {
+pub(super) async fn volumes(server: &ServerState) -> anyhow::Result<Vec<Volume>> {
     let kind = skiff_api::kinds::by_resource("", "v1", "persistentvolumes").context("volumes are not served")?;
     let describe = |object| {
         let volume: PersistentVolume = skiff_json::from_value(object).ok()?;
@@ -212,21 +222,21 @@ pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>>
             ..Volume::default()
         })
     };
-    Ok(shared.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())
+    Ok(server.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())
 }
 
 /// A node that fails costs only its volumes. An error is the archive's own.
 fn copy_volume(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     volume: &Volume,
     budget: &Budget,
     archive: &mut Writer<impl Write>,
 ) -> anyhow::Result<VolumeCopy> {
-    let node = match reader::choose(shared, volume) {
+    let node = match reader::choose(server, volume) {
         Ok(reader) => reader.node,
         Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
     };
-    let body = match wait(request_volume(shared.clone(), node.clone(), volume.clone()))? {
+    let body = match wait(request_volume(server.clone(), node.clone(), volume.clone()))? {
         Ok(body) => body.into_data_stream().map_err(io::Error::other),
         Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
     };
@@ -235,7 +245,7 @@ fn copy_volume(
     let checks = tokio::time::interval_at(tokio::time::Instant::now() + NODE_TIMEOUT, NODE_TIMEOUT);
     let body = Box::pin(body.timeout_repeating(checks).filter_map(|chunk| {
         let is_live =
-            || shared.heartbeats.silence(&node, Instant::now()).is_some_and(|silence| silence < NODE_TIMEOUT / 2);
+            || server.heartbeats.silence(&node, Instant::now()).is_some_and(|silence| silence < NODE_TIMEOUT / 2);
         if chunk.is_err() && last_chunk.elapsed() < STALL_MAX && is_live() {
             return None;
         }
@@ -261,10 +271,10 @@ fn copy_volume(
     })
 }
 
-async fn request_volume(shared: Arc<ServerState>, node: String, volume: Volume) -> anyhow::Result<Body> {
+async fn request_volume(server: Arc<ServerState>, node: String, volume: Volume) -> anyhow::Result<Body> {
     let route = if volume.is_replicated() { "/replicated/archive" } else { "/volumes" };
     let path = format!("{route}/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
-    let request = tunnel::request(&shared, &node, http::Request::get(path).body(Body::empty())?);
+    let request = tunnel::request(&server, &node, http::Request::get(path).body(Body::empty())?);
     let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("the node did not respond")??;
     if !response.status().is_success() {
         bail!("the node responded with {}", response.status());

@@ -5,11 +5,12 @@ use jiff::Timestamp;
 use skiff_json::json;
 
 /// Logs a warning, and records it as an event about this server's node.
-pub(super) async fn warn(shared: &ServerState, reason: &str, message: &str) {
+pub(super) async fn warn(server: &ServerState, reason: &str, message: &str) {
     tracing::warn!("{message}");
-    let Ok(client) = shared.client() else { return };
+    let Ok(client) = server.client() else { return };
     let metadata = json!({"generateName": format!("{}-", reason.to_lowercase()), "namespace": "default"});
-    let (name, now) = (&shared.options.name, format!("{:.0}", Timestamp::now()));
+    let name = &server.options.name;
+    let now = format!("{:.0}", Timestamp::now());
     let event = json!({
         "apiVersion": "v1", "kind": "Event", "metadata": metadata,
         "involvedObject": {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name},

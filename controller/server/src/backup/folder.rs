@@ -15,23 +15,23 @@ use tokio_util::sync::CancellationToken;
 pub(super) const SCHEDULED: &str = "scheduled";
 pub(super) const MANUAL: &str = "manual";
 
-pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
-    Series::new(reason, &shared.options.name, shared.store.cluster_id())
+pub(super) fn series(server: &ServerState, reason: &str) -> Series {
+    Series::new(reason, &server.options.name, server.store.cluster_id())
 }
 
 /// `reason` starts the file's name. Each reason has its own retention count. Dropping the future stops the backup.
-pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
+pub(super) async fn save(server: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
     let turn = TURN.lock().await;
     let abandoned = CancellationToken::new();
     let _guard = abandoned.clone().drop_guard();
 
     worker::in_background(move || {
-        let _turn = turn;
-        let saved = write(&shared, &series(&shared, reason), &abandoned);
+        let _guard = turn;
+        let saved = write(&server, &series(&server, reason), &abandoned);
 
         // Also after a failure, whose cause may be a full disk.
         let summary = saved.as_ref().ok().map(|(_, summary)| summary);
-        if let Err(error) = expire_snapshots::run(&shared, summary) {
+        if let Err(error) = expire_snapshots::run(&server, summary) {
             tracing::warn!("cannot delete expired snapshots: {error:#}");
         }
         saved
@@ -40,33 +40,34 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
 }
 
 fn write(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     series: &Series,
     abandoned: &CancellationToken,
 ) -> anyhow::Result<(PathBuf, Summary)> {
-    let schedule = &shared.options.backup;
+    let schedule = &server.options.backup;
     if !schedule.dir.is_dir() {
         let creating = || format!("creating the backup folder {}", schedule.dir.display());
         skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
     }
     let name = unused_name(series, schedule);
-    let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
+    let path = schedule.dir.join(&name);
+    let new = NewFile::create(&schedule.dir, &server.options.name)?;
 
     // Objects alone are small, and are worth saving also on a node that has disk pressure.
     let is_large = schedule.contents.images || schedule.contents.volumes;
     let threshold =
-        schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&shared.options.data_dir));
+        schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&server.options.data_dir));
     let mut output =
         Digesting::new(BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold }));
-    let run = Some(Run::new(shared, &name, abandoned));
+    let run = Some(Run::new(server, &name, abandoned));
     let summary = encrypt(&mut output, &schedule.recipients, |output| {
-        create::write(shared, schedule.contents, run, abandoned, output)
+        create::write(server, schedule.contents, run, abandoned, output)
     })?;
 
     let sha256 = output.finish()?;
     new.finish_verified(&path, &sha256)?;
     tracing::info!(file = %path.display(), "took a backup");
-    expire(shared, series, &name, &summary, sha256)?;
+    expire(server, series, &name, &summary, sha256)?;
     Ok((path, summary))
 }
 
@@ -83,26 +84,26 @@ fn unused_name(series: &Series, schedule: &Schedule) -> String {
 
 /// Adds a new backup to the index, and deletes those that it makes unnecessary.
 fn expire(
-    shared: &ServerState,
+    server: &ServerState,
     series: &Series,
     latest: &str,
     summary: &Summary,
     sha256: String,
 ) -> anyhow::Result<()> {
-    let schedule = &shared.options.backup;
+    let schedule = &server.options.backup;
     let bytes = schedule.dir.join(latest).metadata()?.len();
-    let mut index = Index::load(shared)?;
+    let mut index = Index::load(server)?;
     let has_images = schedule.contents.images || schedule.incremental.images;
     let inventory = Inventory { sha256: Some(sha256), ..index.protected.note(summary, has_images, bytes) };
     index.folder.insert(latest.to_owned(), inventory);
     index.note_failures(summary);
-    index.save(shared)?;
+    index.save(server)?;
 
     let files = list_folder(&schedule.dir)?;
-    for old in index.expired(shared, series, &files, &index.folder, latest) {
+    for old in index.expired(server, series, &files, &index.folder, latest) {
         std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
         tracing::info!(backup = old.location, "deleted an expired backup");
         index.folder.remove(old.name());
     }
-    index.save(shared)
+    index.save(server)
 }

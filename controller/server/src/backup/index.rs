@@ -51,13 +51,13 @@ pub(super) struct RepositoryRecord {
 }
 
 /// The file is hidden, so that no release copies it into a backup.
-fn path(shared: &ServerState) -> PathBuf {
-    shared.options.data_dir.join("server/.backup-index.json")
+fn path(server: &ServerState) -> PathBuf {
+    server.options.data_dir.join("server/.backup-index.json")
 }
 
 impl Index {
-    pub fn load(shared: &ServerState) -> anyhow::Result<Index> {
-        let path = path(shared);
+    pub fn load(server: &ServerState) -> anyhow::Result<Index> {
+        let path = path(server);
         let text = durable::read(&path).with_context(|| format!("reading {}", path.display()))?;
 
         Ok(skiff_json::from_str(text.as_deref().unwrap_or("{}")).unwrap_or_else(|error| {
@@ -66,8 +66,8 @@ impl Index {
         }))
     }
 
-    pub fn save(&self, shared: &ServerState) -> anyhow::Result<()> {
-        let path = path(shared);
+    pub fn save(&self, server: &ServerState) -> anyhow::Result<()> {
+        let path = path(server);
         durable::write(&path, &skiff_json::to_vec(self)?).with_context(|| format!("writing {}", path.display()))
     }
 
@@ -110,17 +110,17 @@ impl Index {
     /// Returns the backups to delete from the folder or the bucket, and notes the held ones in the server's status.
     pub fn expired<'s>(
         &self,
-        shared: &ServerState,
+        server: &ServerState,
         series: &Series,
         listed: &'s [Stored],
         inventories: &Inventories,
         latest: &str,
     ) -> Vec<&'s Stored> {
-        let keep = shared.options.backup.retention.max(1);
+        let keep = server.options.backup.retention.max(1);
         let backups = series.newest_first(listed, latest);
         let held = self.protected.held(&backups, inventories, keep);
 
-        shared.backups.send_modify(|status| {
+        server.backups.send_modify(|status| {
             for backup in &backups {
                 let was_held = status.held.remove(&backup.location).is_some();
                 let Some(items) = held.get(backup.name()) else { continue };

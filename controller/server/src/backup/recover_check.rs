@@ -26,29 +26,29 @@ struct Survey {
 }
 
 /// Fails if a node sees a server with a quorum. Otherwise returns the warnings to show before the confirmation.
-pub(super) async fn run(shared: &ServerState) -> Result<Vec<String>, Status> {
+pub(super) async fn run(server: &ServerState) -> Result<Vec<String>, Status> {
     let range = KeyRange::prefix(NODE_KEYS);
     let request = RangeRequest { range, keys_only: true, serializable: true, ..Default::default() };
-    let nodes = shared.store.range(request).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
+    let nodes = server.store.range(request).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
 
     let mut queries = Vec::new();
     for record in &nodes.kvs {
         let node = String::from_utf8_lossy(&record.key[NODE_KEYS.len()..]).into_owned();
         queries.push(async move {
-            let survey = tokio::time::timeout(NODE_TIMEOUT, query(shared, &node)).await.context("timed out").flatten();
+            let survey = tokio::time::timeout(NODE_TIMEOUT, query(server, &node)).await.context("timed out").flatten();
             let survey = survey.inspect_err(|error| tracing::debug!(node, "cannot query the node: {error:#}"));
             (node, survey.ok())
         });
     }
 
     let surveys = futures_util::future::join_all(queries).await;
-    let others = shared.store.members().into_iter().filter(|member| member.id != shared.store.id());
+    let others = server.store.members().into_iter().filter(|member| member.id != server.store.id());
     let others: Vec<_> = others.map(|member| member.client_addr).collect();
-    evaluate(&surveys, &others, shared.store.revision()).map_err(|message| Status::failure(409, "Conflict", message))
+    evaluate(&surveys, &others, server.store.revision()).map_err(|message| Status::failure(409, "Conflict", message))
 }
 
-async fn query(shared: &ServerState, node: &str) -> anyhow::Result<Survey> {
-    let response = tunnel::request(shared, node, http::Request::get(SURVEY_PATH).body(Body::empty())?).await?;
+async fn query(server: &ServerState, node: &str) -> anyhow::Result<Survey> {
+    let response = tunnel::request(server, node, http::Request::get(SURVEY_PATH).body(Body::empty())?).await?;
     Ok(skiff_json::from_slice(&axum::body::to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await?)?)
 }
 

@@ -3,8 +3,7 @@
 //! Both leave a marker file. At the next start the server checks its flags against it, and lets new machines take over
 //! the Nodes of the former servers.
 
-use crate::Options;
-use crate::ServerState;
+use crate::{Options, ServerState};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -78,7 +77,8 @@ pub(crate) fn check_flags(options: &Options) -> anyhow::Result<()> {
     let Some(marker) = Marker::read(options) else { return Ok(()) };
     for (flag, given) in [("cluster-cidr", &options.cluster_cidr), ("service-cidr", &options.service_cidr)] {
         let Some(stored) = marker.flags.get(flag).and_then(|values| values.first()) else { continue };
-        let (old, new) = (Cidr::list(stored).unwrap_or_default(), Cidr::list(given).unwrap_or_default());
+        let old = Cidr::list(stored).unwrap_or_default();
+        let new = Cidr::list(given).unwrap_or_default();
         ensure!(
             new.starts_with(&old),
             "the restored cluster has --{flag} {stored}, not {given}; start the server with that value"
@@ -88,42 +88,48 @@ pub(crate) fn check_flags(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Runs once the API is ready, and before this server's agent joins.
-pub(crate) async fn finish(shared: &ServerState) -> anyhow::Result<()> {
-    let (options, key) = (&shared.options, |name: &str| format!("{FORMER_SERVER_KEYS}{name}"));
+pub(crate) async fn finish(server: &ServerState) -> anyhow::Result<()> {
+    let options = &server.options;
+    let key = |name: &str| format!("{FORMER_SERVER_KEYS}{name}");
     if let Some(marker) = Marker::read(options) {
         for name in &marker.servers {
-            shared.store.txn(Txn::of(Op::put(key(name), ""))).await?;
+            server.store.txn(Txn::of(Op::put(key(name), ""))).await?;
         }
         std::fs::remove_file(options.data_dir.join("server").join(FILE))?;
     }
+
     let request = RangeRequest { range: KeyRange::key(key(&options.name)), serializable: true, ..Default::default() };
-    if shared.store.range(request).await?.kvs.is_empty() {
+    if server.store.range(request).await?.kvs.is_empty() {
         return Ok(());
     }
+
     if options.agent_flags.is_some() && !options.data_dir.join("agent/node.crt").exists() {
-        take_over_node(shared).await?;
+        take_over_node(server).await?;
     }
-    shared.store.txn(Txn::of(Op::delete(key(&options.name)))).await?;
+    server.store.txn(Txn::of(Op::delete(key(&options.name)))).await?;
     Ok(())
 }
 
 /// Releases the Node of the machine that this one replaces, and names the volumes that were lost with it.
-async fn take_over_node(shared: &ServerState) -> anyhow::Result<()> {
-    let (name, dir) = (&shared.options.name, shared.options.data_dir.join("agent/volumes"));
+async fn take_over_node(server: &ServerState) -> anyhow::Result<()> {
+    let name = &server.options.name;
+    let dir = server.options.data_dir.join("agent/volumes");
+
     let nodes = skiff_api::kinds::by_resource("", "v1", "nodes").context("nodes are not served")?;
     let patch = json!({"metadata": {"annotations": {skiff_types::keys::NODE_KEY_HASH: null}}});
-    match shared.client()?.patch(&nodes, "", name, "", PatchType::Merge, &patch).await {
+    match server.client()?.patch(&nodes, "", name, "", PatchType::Merge, &patch).await {
         Err(status) if status.code == 404 => {}
         released => drop(released?),
     }
-    for volume in super::create::volumes(shared).await? {
+
+    for volume in super::create::volumes(server).await? {
         if volume.node == *name && !dir.join(&volume.directory).exists() {
             let message = format!(
                 "the volume of {volume} was lost with the former machine, and its pods wait for it; if a backup has it, \
                  run `skiff backup restore --volumes-only` here, and otherwise `skiff start-empty volume {}`",
                 volume.directory
             );
-            super::event::warn(shared, "VolumeLost", &message).await;
+            super::event::warn(server, "VolumeLost", &message).await;
         }
     }
     Ok(())

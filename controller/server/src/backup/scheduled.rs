@@ -51,14 +51,14 @@ struct Attempts {
 }
 
 impl Attempts {
-    async fn save(&mut self, shared: &Arc<ServerState>) {
+    async fn save(&mut self, server: &Arc<ServerState>) {
         let begun = Instant::now();
-        let saved = folder::save(shared.clone(), SCHEDULED).await;
+        let saved = folder::save(server.clone(), SCHEDULED).await;
         self.is_repaired = false;
         self.awaited_nodes.clear();
 
         match saved {
-            Ok((_, summary)) => self.note(shared, &summary),
+            Ok((_, summary)) => self.note(server, &summary),
             Err(error) => {
                 self.save_error = Some(format!("{error:#}"));
                 self.retry_delay = begun.elapsed() * BACKUP_BACKOFF;
@@ -66,25 +66,25 @@ impl Attempts {
         }
     }
 
-    fn note(&mut self, shared: &ServerState, summary: &Summary) {
+    fn note(&mut self, server: &ServerState, summary: &Summary) {
         let failed = summary.data().filter(|volume| matches!(volume.copy, VolumeCopy::Failed(_)));
         let nodes = failed.filter(|volume| !volume.is_replicated()).map(|volume| volume.node.clone());
 
-        self.awaited_nodes = nodes.filter(|node| !data::is_node_up(shared, node)).collect();
+        self.awaited_nodes = nodes.filter(|node| !data::is_node_up(server, node)).collect();
         self.incomplete = summary.failure();
         self.missing_images = Summary { volumes: Vec::new(), folders: Vec::new(), ..summary.clone() }.failure();
         self.save_error = None;
         self.is_uploaded = false;
     }
 
-    async fn upload(&mut self, shared: &Arc<ServerState>) {
+    async fn upload(&mut self, server: &Arc<ServerState>) {
         let begun = Instant::now();
-        let uploaded = async { upload::run(shared, SCHEDULED).await.and(upload::run(shared, MANUAL).await) }.await;
+        let uploaded = async { upload::run(server, SCHEDULED).await.and(upload::run(server, MANUAL).await) }.await;
 
         let had_failed = self.upload_error.is_some();
         self.upload_error = uploaded.err().map(|error| format!("{error:#}"));
         self.is_uploaded = self.upload_error.is_none();
-        self.is_repaired |= had_failed && self.is_uploaded && !shared.backups.borrow().failed_copies.is_empty();
+        self.is_repaired |= had_failed && self.is_uploaded && !server.backups.borrow().failed_copies.is_empty();
         self.retry_delay = self.retry_delay.max(begun.elapsed() * UPLOAD_BACKOFF);
     }
 
@@ -117,28 +117,28 @@ impl Attempts {
     }
 }
 
-async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
+async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
     let mut clock = ClockSteps::subscribe();
     let mut started = Timestamp::now();
     let mut attempts = Attempts::default();
-    let mut next = update_status(shared, started, interval, &attempts).await;
+    let mut next = update_status(server, started, interval, &attempts).await;
 
     loop {
         attempts.retry_delay = Duration::ZERO;
-        let returned = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(shared, node)).count();
+        let returned = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(server, node)).count();
         attempts.is_repaired |= returned > 0;
 
         let is_due = next <= Timestamp::now();
         if is_due || attempts.wants_catch_up() || attempts.save_error.is_some() {
             attempts.catch_ups = if is_due { 0 } else { attempts.catch_ups + 1 };
-            attempts.save(shared).await;
+            attempts.save(server).await;
         }
         if !attempts.is_uploaded {
-            attempts.upload(shared).await;
+            attempts.upload(server).await;
         }
 
         tasks::report(attempts.error().map_or(Ok(()), Err));
-        next = update_status(shared, started, interval, &attempts).await;
+        next = update_status(server, started, interval, &attempts).await;
 
         let delay = attempts.delay(next.duration_since(Timestamp::now())).min(interval.unsigned_abs());
         tokio::select! {
@@ -151,17 +151,17 @@ async fn follow_schedule(shared: &Arc<ServerState>, interval: SignedDuration) {
 
 /// Publishes the status if it has changed, and returns when the next backup is due.
 async fn update_status(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     started: Timestamp,
     interval: SignedDuration,
     attempts: &Attempts,
 ) -> Timestamp {
-    status::refresh(shared).await;
-    let old = shared.backups.borrow().clone();
+    status::refresh(server).await;
+    let old = server.backups.borrow().clone();
     let now = Timestamp::now();
     let started = started.min(now);
 
-    let times = folder::series(shared, SCHEDULED).select(&old.files).into_iter().map(|(created, _)| created);
+    let times = folder::series(server, SCHEDULED).select(&old.files).into_iter().map(|(created, _)| created);
     // A backup from the future means that the clock was set back.
     let last = times.filter(|created| *created <= now).max();
     let (next, deadline) = skiff_backup::next_and_deadline(last, started, interval);
@@ -174,7 +174,7 @@ async fn update_status(
         old.failure.as_ref().is_some_and(|old| now.duration_since(old.latest).unsigned_abs() < POLL_INTERVAL);
     let is_news = old.error.is_none() || old.last != last;
 
-    status::modify(shared, |status| {
+    status::modify(server, |status| {
         status.last = last;
         status.deadline = Some(deadline);
         if !(is_same_fault && is_recent) {
@@ -183,22 +183,22 @@ async fn update_status(
         }
     });
 
-    let new = shared.backups.borrow().clone();
+    let new = server.backups.borrow().clone();
     if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && is_news) {
-        event::warn(shared, "BackupFailed", &problem).await;
+        event::warn(server, "BackupFailed", &problem).await;
     }
     next
 }
 
 /// Reports each missed deadline once. It runs beside the backups, which may hang.
-async fn report_overdue(shared: &ServerState) {
+async fn report_overdue(server: &ServerState) {
     let mut reported = None;
     loop {
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let status = shared.backups.borrow().clone();
+        let status = server.backups.borrow().clone();
         if status.is_overdue(Timestamp::now()) && std::mem::replace(&mut reported, status.deadline) != status.deadline {
             let message = format!("the scheduled backup of server {} is overdue; see `skiff status`", status.server);
-            event::warn(shared, "BackupOverdue", &message).await;
+            event::warn(server, "BackupOverdue", &message).await;
         }
     }
 }

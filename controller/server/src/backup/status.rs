@@ -24,8 +24,8 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static REFRESHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Changes this server's status. It is published only if it differs.
-pub(super) fn modify(shared: &ServerState, change: impl FnOnce(&mut ServerStatus)) {
-    shared.backups.send_if_modified(|status| {
+pub(super) fn modify(server: &ServerState, change: impl FnOnce(&mut ServerStatus)) {
+    server.backups.send_if_modified(|status| {
         let before = status.clone();
         change(status);
         *status != before
@@ -33,32 +33,32 @@ pub(super) fn modify(shared: &ServerState, change: impl FnOnce(&mut ServerStatus
 }
 
 /// Brings the status up to date with the backup folder and the index.
-pub(super) async fn refresh(shared: &Arc<ServerState>) {
+pub(super) async fn refresh(server: &Arc<ServerState>) {
     let turn = REFRESHING.lock().await;
-    let refreshed = on_disk(shared, move |shared| {
-        let _turn = turn;
-        read_folder(shared)
+    let refreshed = on_disk(server, move |server| {
+        let _guard = turn;
+        read_folder(server)
     });
     if let Err(error) = refreshed.await {
         tracing::warn!("cannot read the state of backups: {error:#}");
     }
 }
 
-fn read_folder(shared: &ServerState) -> anyhow::Result<()> {
-    let schedule = &shared.options.backup;
+fn read_folder(server: &ServerState) -> anyhow::Result<()> {
+    let schedule = &server.options.backup;
     let is_dir_remote = skiff_backup::is_on_file_server(&schedule.dir);
-    let machine = (!is_dir_remote).then(|| shared.options.name.clone());
+    let machine = (!is_dir_remote).then(|| server.options.name.clone());
 
     // The next backup reports a folder that cannot be listed.
     let mut files = skiff_backup::list_folder(&schedule.dir).unwrap_or_default();
     files.sort_by(|a, b| a.location.cmp(&b.location));
-    let on_this_server = |file| Stored { server: Some(shared.options.name.clone()), ..file };
-    modify(shared, |status| {
+    let on_this_server = |file| Stored { server: Some(server.options.name.clone()), ..file };
+    modify(server, |status| {
         status.scope = Some(schedule.scope(is_dir_remote));
         status.files = files.iter().cloned().map(on_this_server).collect();
     });
 
-    let index = Index::load(shared)?;
+    let index = Index::load(server)?;
     let in_folder = files.iter().filter_map(|file| {
         let inventory = index.folder.get(file.name()).filter(|inventory| inventory.bytes == file.bytes)?;
         Some((inventory, GoodCopy { time: file.modified, machine: machine.clone() }))
@@ -78,7 +78,7 @@ fn read_folder(shared: &ServerState) -> anyhow::Result<()> {
         let torn: Vec<_> = torn.map(|(volume, _)| volume.to_owned()).collect();
         (!torn.is_empty()).then(|| (name.clone(), torn))
     });
-    modify(shared, |status| {
+    modify(server, |status| {
         status.torn = torn.collect();
         status.good_copies = copies.newest().map(|(volume, time)| (volume.clone(), time)).collect();
         status.copies = copies;
@@ -109,31 +109,31 @@ pub(super) async fn publish(server: &ServerState) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn read_exports(shared: &ServerState) -> anyhow::Result<Copies> {
+async fn read_exports(server: &ServerState) -> anyhow::Result<Copies> {
     let request = RangeRequest { range: KeyRange::key(EXPORTS_KEY), serializable: true, ..Default::default() };
-    let found = shared.store.range(request).await?;
+    let found = server.store.range(request).await?;
     Ok(found.kvs.first().map(|record| skiff_json::from_slice(&record.value)).transpose()?.unwrap_or_default())
 }
 
 /// Notes the copies in a file that a client has written, and forgets those of data that is gone.
-pub(super) async fn note_export(shared: &ServerState, export: Export) -> anyhow::Result<()> {
-    let mut exports = read_exports(shared).await?;
+pub(super) async fn note_export(server: &ServerState, export: Export) -> anyhow::Result<()> {
+    let mut exports = read_exports(server).await?;
     for volume in export.volumes.iter().map(String::as_str).chain([OBJECTS]) {
         exports.add(volume, export.copy.clone());
     }
 
-    let data = data::list(shared).await?;
+    let data = data::list(server).await?;
     exports.0.retain(|volume, _| volume == OBJECTS || data.iter().any(|(item, _)| item.id == *volume));
-    shared.store.txn(Txn::of(Op::put(EXPORTS_KEY, skiff_json::to_vec(&exports)?))).await?;
+    server.store.txn(Txn::of(Op::put(EXPORTS_KEY, skiff_json::to_vec(&exports)?))).await?;
     Ok(())
 }
 
 /// Reads only this server's memory, so that it is cheap, and works without a quorum and with a hung backup folder.
-pub(crate) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterStatus> {
+pub(crate) async fn of_cluster(server: &ServerState) -> anyhow::Result<ClusterStatus> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
-    let found = shared.store.range(request).await?;
-    let exports = read_exports(shared).await?;
-    let data: Vec<DataItem> = data::list(shared).await?.into_iter().map(|(item, _)| item).collect();
+    let found = server.store.range(request).await?;
+    let exports = read_exports(server).await?;
+    let data: Vec<DataItem> = data::list(server).await?.into_iter().map(|(item, _)| item).collect();
     let now = Timestamp::now();
 
     let grace = START_GRACE.checked_sub(STARTED.elapsed());
@@ -144,15 +144,15 @@ pub(crate) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterSt
         Some(ServerStatus { deadline, ..status })
     };
 
-    let mut own = shared.backups.borrow().clone();
-    own.scope.get_or_insert_with(|| shared.options.backup.scope(false));
+    let mut own = server.backups.borrow().clone();
+    own.scope.get_or_insert_with(|| server.options.backup.scope(false));
     for (volume, time) in exports.newest().filter(|(volume, _)| *volume != OBJECTS) {
         let newest = own.good_copies.entry(volume.clone()).or_insert(time);
         *newest = time.max(*newest);
     }
 
-    let members = shared.store.members();
-    let others = members.iter().filter(|member| member.id != shared.store.id());
+    let members = server.store.members();
+    let others = members.iter().filter(|member| member.id != server.store.id());
     let mut servers: Vec<_> = others.filter_map(|member| published(member.id)).chain([own]).collect();
     servers.sort_by(|a, b| a.server.cmp(&b.server));
 
@@ -164,14 +164,15 @@ pub(crate) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterSt
         claims: claims.map(|item| (item.id.clone(), item.to_string())).collect(),
         data,
         exports,
-        are_objects_excluded: data::is_namespace_excluded(&shared.view.read(), "kube-system"),
+        are_objects_excluded: data::is_namespace_excluded(&server.view.read(), "kube-system"),
     })
 }
 
-pub(crate) fn metrics(shared: &ServerState) -> String {
-    let status = shared.backups.borrow();
+pub(crate) fn metrics(server: &ServerState) -> String {
+    let status = server.backups.borrow();
     let last = status.last.map_or(0, Timestamp::as_second) as f64;
-    let (failed, overdue) = (u8::from(status.error.is_some()), u8::from(status.is_overdue(Timestamp::now())));
+    let failed = u8::from(status.error.is_some());
+    let overdue = u8::from(status.is_overdue(Timestamp::now()));
     single("skiff_backup_last_timestamp_seconds", "When this server took its newest scheduled backup", last)
         + &single("skiff_backup_failed", "Whether this server's last scheduled backup or upload failed", failed.into())
         + &single("skiff_backup_overdue", "Whether this server's scheduled backup is overdue", overdue.into())

@@ -13,7 +13,8 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(1200);
 pub(super) fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> impl Future<Output = anyhow::Result<T>> {
-    let (runtime, (done, result)) = (Handle::current(), tokio::sync::oneshot::channel());
+    let runtime = Handle::current();
+    let (done, result) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         // SAFETY: it takes no pointers. On Linux it applies to the calling thread alone.
         unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, 0, 19) };
@@ -25,12 +26,12 @@ pub(super) fn in_background<T: Send + 'static>(
 
 /// Runs brief work with files outside the runtime's threads, which a hung disk would hold.
 pub(super) fn on_disk<T: Send + 'static>(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     work: impl FnOnce(&ServerState) -> anyhow::Result<T> + Send + 'static,
 ) -> impl Future<Output = anyhow::Result<T>> {
-    let shared = shared.clone();
+    let server = server.clone();
     let (done, result) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || done.send(work(&shared)).is_ok());
+    std::thread::spawn(move || done.send(work(&server)).is_ok());
     async { result.await.context("reading the backups panicked; see the log")? }
 }
 

@@ -31,7 +31,7 @@ const MANIFESTS: &str = "manifests";
 const FORMER_CA_FILE: &str = "ca.former";
 
 fn hashes(pem: &str) -> Result<Vec<String>, skiff_identity::Error> {
-    skiff_identity::split_certificates(pem).iter().map(|one| skiff_identity::hash(one)).collect()
+    skiff_identity::split_certificates(pem).iter().map(|certificate| skiff_identity::hash(certificate)).collect()
 }
 
 /// A server's persistent files.
@@ -51,7 +51,8 @@ fn restrict_permissions(dir: &Path, depth: u32) -> std::io::Result<()> {
     skiff_runtime::private::dir(dir)?;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        let (path, meta) = (entry.path(), entry.metadata()?);
+        let path = entry.path();
+        let meta = entry.metadata()?;
         // These files are the operator's and may be read-only. The private parent directory protects them.
         if depth == 0 && entry.file_name() == MANIFESTS {
             continue;
@@ -104,8 +105,9 @@ impl ServerFiles {
 
     /// Atomically and durably writes a file that only root can read.
     pub fn write_secret(&self, name: &str, content: &str) -> anyhow::Result<()> {
-        let (path, unfinished) = (self.dir.join(name), self.dir.join(format!(".{name}.tmp")));
-        let _turn = self.writing.lock();
+        let path = self.dir.join(name);
+        let unfinished = self.dir.join(format!(".{name}.tmp"));
+        let _guard = self.writing.lock();
         let write = || -> std::io::Result<()> {
             let mut file =
                 std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
@@ -129,7 +131,8 @@ impl ServerFiles {
 
     /// The keys whose service account tokens are valid, starting with the one that signs.
     pub fn token_keys(&self) -> anyhow::Result<Vec<String>> {
-        let (signing, path) = (self.token_key()?, self.dir.join(TOKEN_KEYS));
+        let signing = self.token_key()?;
+        let path = self.dir.join(TOKEN_KEYS);
         let mut keys: Vec<String> = match path.exists() {
             true => skiff_json::from_str(&self.read(TOKEN_KEYS)?)
                 .with_context(|| format!("reading {}; delete it, and the store restores it", path.display()))?,
@@ -203,7 +206,8 @@ impl ServerFiles {
 
     /// Replaces the stored CA bundle and key. Hashes of removed CAs are recorded, because tokens may still pin them.
     pub fn replace_ca(&self, pair: &CertPair) -> anyhow::Result<()> {
-        let (mut former, now) = (self.former_hashes()?, hashes(&pair.certificate)?);
+        let mut former = self.former_hashes()?;
+        let now = hashes(&pair.certificate)?;
         let go: Vec<_> = hashes(&self.ca()?.certificate)?.into_iter().filter(|h| !now.contains(h)).collect();
         former.extend(go.into_iter().filter(|h| !former.contains(h)).collect::<Vec<_>>());
         self.write_secret(FORMER_CA_FILE, &former.join("\n"))?;

@@ -17,8 +17,10 @@ impl ClusterCidrs {
     pub fn read(pods: &str, services: &str, node_prefixes: [u8; 2], advertise: IpAddr) -> anyhow::Result<ClusterCidrs> {
         let pods = Cidr::list(pods).context("--cluster-cidr")?;
         let services = Cidr::of_each_family(services).context("--service-cidr")?;
-        let families =
-            |all: &[Cidr]| (all[0].base().is_ipv6(), all.iter().all(|range| range.is_of_family(all[0].base())));
+
+        let families = |ranges: &[Cidr]| {
+            (ranges[0].base().is_ipv6(), ranges.iter().all(|range| range.is_of_family(ranges[0].base())))
+        };
         ensure!(
             families(&pods) == families(&services),
             "--cluster-cidr and --service-cidr must have the same families, in the same order"
@@ -28,6 +30,7 @@ impl ClusterCidrs {
             "pods reach the API in {}, but this server is at {advertise}: give --advertise an address of that family, or list the other family first",
             services[0]
         );
+
         for (at, range) in pods.iter().enumerate() {
             if let Some(other) = pods[..at].iter().chain(&services).find(|other| other.overlaps(range)) {
                 anyhow::bail!(
@@ -35,7 +38,8 @@ impl ClusterCidrs {
                 );
             }
         }
-        let parted = |range: &Cidr| {
+
+        let pod_range = |range: &Cidr| {
             let node_prefix = node_prefixes[usize::from(range.base().is_ipv6())];
             ensure!(
                 range.prefix() <= node_prefix,
@@ -43,11 +47,12 @@ impl ClusterCidrs {
             );
             Ok(PodRange { base: range.base(), prefix: range.prefix(), node_prefix })
         };
+
         let services = services
             .iter()
             .map(|range| range.to_string().parse().map_err(|error| anyhow::anyhow!("--service-cidr: {error}")));
         Ok(ClusterCidrs {
-            pods: pods.iter().map(parted).collect::<Result<_, _>>()?,
+            pods: pods.iter().map(pod_range).collect::<Result<_, _>>()?,
             services: services.collect::<Result<_, _>>()?,
         })
     }

@@ -22,20 +22,24 @@ pub fn check(view: &SharedView, members: &Store, trust: &Trust, der: &[u8]) -> R
     if !trust.is_trusted_issuer(der) {
         return Err("this certificate is from a CA that is no longer trusted; get one from the new CA".into());
     }
+
     // Most requests are a user's, and each of the functions below parses the certificate again.
     if !matches!(skiff_identity::organization(der).as_deref(), Some("system:nodes" | "system:skiff-servers")) {
         return Ok(());
     }
+
     if holder::is_server(der) {
         let key = skiff_identity::certificate_key_hash(der).ok_or("the certificate cannot be read")?;
         return members
             .check_key(&key)
             .map_err(|reason| format!("this server's certificate is no longer valid: {reason}"));
     }
+
     let Some(node) = holder::node_name(der) else { return Ok(()) };
     let object = view.read().nodes.get(&Key::new("", &node)).cloned();
     let Some(object) = object else { return Err(skiff_fleet::removed(&node)) };
-    let claimed = object.metadata.annotations.as_ref().and_then(|a| a.get(NODE_KEY_HASH));
+
+    let claimed = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(NODE_KEY_HASH));
     // A Node without a key hash has not been claimed.
     match claimed.is_some() && skiff_identity::certificate_key_hash(der).as_ref() == claimed {
         true => Ok(()),

@@ -59,8 +59,10 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let mut changes = leading.changes.subscribe();
     let everything = || {
         let view = leading.view.read();
-        let all = view.identities_in("").filter(|one| one.resource.plural == PLURAL && one.resource.group == GROUP);
-        all.map(|one| Key::clone(&one.key)).collect::<BTreeSet<_>>()
+        let all = view
+            .identities_in("")
+            .filter(|identity| identity.resource.plural == PLURAL && identity.resource.group == GROUP);
+        all.map(|identity| Key::clone(&identity.key)).collect::<BTreeSet<_>>()
     };
     let mut due = everything();
     let mut resync_at = Instant::now() + RESYNC_INTERVAL;
@@ -68,7 +70,7 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     loop {
         for key in std::mem::take(&mut due) {
             let key_of = |node: &str| cert_check::claimed_key(&leading.view.read(), node);
-            let failure = reconcile(&client, &server.authority, &key.name, &key_of).await.err();
+            let failure = reconcile(&client, &server.cluster_ca, &key.name, &key_of).await.err();
             skiff_manager::report_write(&key, failure.as_ref());
 
             match failure {
@@ -100,17 +102,19 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
 /// Looks up the key hash of a node.
 type KeyOf<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
 
-async fn reconcile(client: &Client, authority: &ClusterCa, name: &str, key_of: KeyOf<'_>) -> Result<(), Status> {
+async fn reconcile(client: &Client, cluster_ca: &ClusterCa, name: &str, key_of: KeyOf<'_>) -> Result<(), Status> {
     let Some(kind) = kinds::by_resource(GROUP, "v1", PLURAL) else { return Ok(()) };
     let Some(mut object) = client.find(&kind, "", name).await? else { return Ok(()) };
+
     let signed = match next(&object, Timestamp::now(), key_of) {
         CsrAction::Nothing => return Ok(()),
         CsrAction::Delete => return client.delete(&kind, "", name, &DeleteOptions::default()).await.map(drop),
         CsrAction::Reject(reason) => Err(reason),
         CsrAction::Sign { request, usages, life } => {
-            authority.ca().sign_csr(&request, &usages, life).map_err(|error| error.to_string())
+            cluster_ca.ca().sign_csr(&request, &usages, life).map_err(|error| error.to_string())
         }
     };
+
     match signed {
         Ok(certificate) => object["status"]["certificate"] = base64::encode(certificate.as_bytes()).into(),
         Err(reason) => {
@@ -121,22 +125,27 @@ async fn reconcile(client: &Client, authority: &ClusterCa, name: &str, key_of: K
             }
         }
     }
+
     client.update_status(&kind, "", object).await.map(drop)
 }
 
 /// Decides the next action for a request.
 fn next(object: &Value, now: Timestamp, key_of: KeyOf<'_>) -> CsrAction {
     let conditions = meta::list_at(object, &["status", "conditions"]);
-    let is = |kind: &str| conditions.iter().any(|one| one["type"] == kind && one["status"] != "False");
+    let has_condition =
+        |kind: &str| conditions.iter().any(|condition| condition["type"] == kind && condition["status"] != "False");
     let has_certificate = !meta::str_at(object, &["status", "certificate"]).is_empty();
-    let is_processed = has_certificate || is("Denied") || is("Failed");
-    let age = meta::creation_timestamp(object).map_or(SignedDuration::ZERO, |made| now.duration_since(made));
-    if age > if is_processed || is("Approved") { PROCESSED_TTL } else { PENDING_TTL } {
+    let is_processed = has_certificate || has_condition("Denied") || has_condition("Failed");
+
+    let age = meta::creation_timestamp(object).map_or(SignedDuration::ZERO, |created| now.duration_since(created));
+    let ttl = if is_processed || has_condition("Approved") { PROCESSED_TTL } else { PENDING_TTL };
+    if age > ttl {
         return CsrAction::Delete;
     }
-    if is_processed || !is("Approved") {
+    if is_processed || !has_condition("Approved") {
         return CsrAction::Nothing;
     }
+
     let usages: Vec<String> =
         meta::list_at(object, &["spec", "usages"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
     let request = base64::decode(meta::str_at(object, &["spec", "request"])).unwrap_or_default();
@@ -154,6 +163,7 @@ fn next(object: &Value, now: Timestamp, key_of: KeyOf<'_>) -> CsrAction {
         }),
         (Ok(requester), _) => validate_serving(&requester, &usages),
     };
+
     let life = meta::i64_at(object, &["spec", "expirationSeconds"]).map_or(MAX_LIFETIME, SignedDuration::from_secs);
     match rejection {
         Some(reason) => CsrAction::Reject(reason),
@@ -176,7 +186,7 @@ fn validate_client(requester: &CsrSubject, usages: &[String]) -> Option<String> 
     if requester.name.is_empty() {
         return Some("the request has no user name: its subject needs a common name".into());
     }
-    let reserved = requester.organizations.iter().find(|one| RESERVED_GROUPS.contains(&one.as_str()));
+    let reserved = requester.organizations.iter().find(|group| RESERVED_GROUPS.contains(&group.as_str()));
     reserved.map(|reserved| format!("the organization {reserved:?} cannot be requested"))
 }
 

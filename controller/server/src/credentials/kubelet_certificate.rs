@@ -13,12 +13,12 @@ struct Reserved {
 }
 
 /// The subject for a node. Only a server's own node (`is_own`) shares that server's name and address.
-pub fn subject(shared: &ServerState, node: &str, is_own: bool, addresses: &[String]) -> Subject {
-    let options = &shared.options;
-    let servers = shared.store.members().into_iter().filter(|member| !is_own || member.id != shared.store.id());
+pub fn subject(server: &ServerState, node: &str, is_own: bool, addresses: &[String]) -> Subject {
+    let options = &server.options;
+    let servers = server.store.members().into_iter().filter(|member| !is_own || member.id != server.store.id());
     let mut hosts: Vec<String> = servers.flat_map(|member| [member.name, member.client_addr]).collect();
     hosts.extend(options.tls_san.iter().chain(&options.registry_names).cloned());
-    hosts.extend(shared.virtual_ip.get().map(|ip| ip.to_string()));
+    hosts.extend(server.virtual_ip.get().map(|ip| ip.to_string()));
     if is_own {
         hosts.retain(|host| ![options.name.clone(), options.advertise.to_string()].contains(&without_port(host)));
     }

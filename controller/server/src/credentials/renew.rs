@@ -4,7 +4,7 @@
 //! A step of the clock also renews it, because it was issued at startup, when the clock may have been wrong.
 
 use crate::ServerState;
-use crate::state::write_admin_kubeconfig;
+use crate::state::{peer_pem, write_admin_kubeconfig};
 use anyhow::Context as _;
 use skiff_daemon::clock::ClockSteps;
 use skiff_daemon::tasks::{self, TaskResult};
@@ -26,7 +26,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
         let wait = wait.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL);
         let has_stepped = tokio::time::timeout(wait, clock.stepped()).await.is_ok();
 
-        let _turn = server.authority.lock();
+        let _guard = server.cluster_ca.lock();
         if has_failed || has_stepped || server.own.pair().renewal_due() {
             has_failed = tasks::report(renew_with_kubeconfig(&server)).is_none();
         }
@@ -42,18 +42,18 @@ fn renew_with_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
 
 /// The caller must hold the [lock](super::ca::ClusterCa::lock). The store's certificate is replaced first,
 /// because the API's determines whether renewal is due.
-pub fn renew(shared: &ServerState) -> anyhow::Result<()> {
-    with_virtual_ip(shared, shared.virtual_ip.get())
+pub fn renew(server: &ServerState) -> anyhow::Result<()> {
+    with_virtual_ip(server, server.virtual_ip.get())
 }
 
 /// Like [`renew`], for a virtual IP that is about to apply.
-pub fn with_virtual_ip(shared: &ServerState, virtual_ip: Option<IpAddr>) -> anyhow::Result<()> {
-    let mut subject = shared.subject.clone();
+pub fn with_virtual_ip(server: &ServerState, virtual_ip: Option<IpAddr>) -> anyhow::Result<()> {
+    let mut subject = server.subject.clone();
     if let Subject::Server { addresses, .. } = &mut subject {
         addresses.extend(virtual_ip);
     }
 
-    let pair = shared.authority.ca().issue_for(&subject, &shared.own.pair().key)?;
-    shared.peer_tls.replace(&crate::state::peer_pem(&shared.authority.bundle(), pair.clone()))?;
-    Ok(shared.own.replace(pair)?)
+    let pair = server.cluster_ca.ca().issue_for(&subject, &server.own.pair().key)?;
+    server.peer_tls.replace(&peer_pem(&server.cluster_ca.bundle(), pair.clone()))?;
+    Ok(server.own.replace(pair)?)
 }

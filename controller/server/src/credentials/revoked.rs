@@ -12,10 +12,10 @@ use tokio::sync::broadcast;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Increments [`ServerState::revocations`] on each such change.
-pub async fn watch_revocations(shared: Arc<ServerState>) -> TaskResult {
-    let mut changes = shared.changes.subscribe();
-    let mut bundles = shared.authority.bundles();
-    let members = || shared.store.members().into_iter().map(|m| m.id).collect::<Vec<_>>();
+pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
+    let mut changes = server.changes.subscribe();
+    let mut bundles = server.cluster_ca.bundles();
+    let members = || server.store.members().into_iter().map(|m| m.id).collect::<Vec<_>>();
     let mut known = members();
 
     loop {
@@ -32,7 +32,7 @@ pub async fn watch_revocations(shared: Arc<ServerState>) -> TaskResult {
             }
         };
         if again {
-            shared.revocations.send_modify(|count| *count += 1);
+            server.revocations.send_modify(|count| *count += 1);
         }
     }
 }

@@ -51,58 +51,63 @@ pub struct ServerKeyStatus {
 ///
 /// # Errors
 /// Fails if a precondition is not met or the store is unavailable.
-pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Result<skiff_json::Value, Status> {
+pub(crate) async fn handle(server: &ServerState, method: &str, path: &str) -> Result<skiff_json::Value, Status> {
     match (method, path) {
         ("get", PATH) => {}
-        ("post", ROTATE) => rotate(shared).await?,
+        ("post", ROTATE) => rotate(server).await?,
         ("post", path) if path.starts_with(FORGET) => {
             let id = path
                 .trim_start_matches(FORGET)
                 .parse()
                 .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
-            forget(shared, id).await?;
+            forget(server, id).await?;
         }
         ("post", path) if path.starts_with(DROP) => {
             let id = path
                 .trim_start_matches(DROP)
                 .parse()
                 .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
-            drop_undecryptable(shared, id).await?;
+            drop_undecryptable(server, id).await?;
         }
         _ => return Err(Status::failure(404, "NotFound", "unknown path or method")),
     }
-    let report = report(shared).await?;
+
+    let report = report(server).await?;
     skiff_json::to_value(report).map_err(Status::internal_error)
 }
 
-async fn read(shared: &ServerState) -> Result<KeyRecords, Status> {
-    shared.store.barrier().await.map_err(store_status)?;
-    key_records::read(&shared.store).await.map_err(store_status)
+async fn read(server: &ServerState) -> Result<KeyRecords, Status> {
+    server.store.barrier().await.map_err(store_status)?;
+    key_records::read(&server.store).await.map_err(store_status)
 }
 
-async fn report(shared: &ServerState) -> Result<EncryptionStatus, Status> {
-    let records = read(shared).await?;
-    let server = |member: skiff_store::Member| {
+async fn report(server: &ServerState) -> Result<EncryptionStatus, Status> {
+    let records = read(server).await?;
+    let server_status = |member: skiff_store::Member| {
         let held = records.servers.get(&member.id).cloned().unwrap_or_default();
         ServerKeyStatus { name: member.name, keys: held.keys, seals_with: held.seals_with, prefixes: held.prefixes }
     };
-    let servers: Vec<_> = shared.store.members().into_iter().map(server).collect();
-    let prefixes = records.prefixes(shared.objects.sealing().prefixes());
-    let EncryptionCounts { sealed, clear } = rewrite::count(&shared.store, &prefixes).await.map_err(store_status)?;
+    let servers: Vec<_> = server.store.members().into_iter().map(server_status).collect();
+
+    let prefixes = records.prefixes(server.objects.sealing().prefixes());
+    let EncryptionCounts { sealed, clear } = rewrite::count(&server.store, &prefixes).await.map_err(store_status)?;
+
     let plan = records.plan.as_ref();
     let key = plan.map(|plan| plan.key);
-    let only = sealed.keys().all(|id| Some(*id) == key);
+    let has_one_key = sealed.keys().all(|id| Some(*id) == key);
     let complete = plan.is_some_and(|plan| plan.in_use && plan.covers(&prefixes))
-        && servers.iter().all(|server| server.seals_with == key)
-        && (only && clear == 0);
+        && servers.iter().all(|status| status.seals_with == key)
+        && has_one_key
+        && clear == 0;
+
     let sealed = sealed.into_iter().map(|(id, count)| (id.to_string(), count)).collect();
     Ok(EncryptionStatus { key, complete, servers, sealed, clear, prefixes })
 }
 
 /// Returns the plan if no rotation is in progress.
-fn idle_plan<'r>(shared: &ServerState, records: &'r KeyRecords) -> Result<&'r KeyPlan, Status> {
+fn idle_plan<'r>(server: &ServerState, records: &'r KeyRecords) -> Result<&'r KeyPlan, Status> {
     match &records.plan {
-        Some(plan) if plan.in_use && plan.covers(&records.prefixes(shared.objects.sealing().prefixes())) => Ok(plan),
+        Some(plan) if plan.in_use && plan.covers(&records.prefixes(server.objects.sealing().prefixes())) => Ok(plan),
         _ => Err(Status::failure(
             409,
             "Conflict",
@@ -111,21 +116,21 @@ fn idle_plan<'r>(shared: &ServerState, records: &'r KeyRecords) -> Result<&'r Ke
     }
 }
 
-async fn rotate(shared: &ServerState) -> Result<(), Status> {
-    let records = read(shared).await?;
-    let plan = idle_plan(shared, &records)?;
+async fn rotate(server: &ServerState) -> Result<(), Status> {
+    let records = read(server).await?;
+    let plan = idle_plan(server, &records)?;
     let key = EncryptionKey::generate().map_err(Status::internal_error)?;
     let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan.clone() };
     // Persist the key before announcing it.
-    shared.sealing.change(|keys| keys.add(key)).map_err(Status::internal_error)?;
+    server.key_manager.change(|keys| keys.add(key)).map_err(Status::internal_error)?;
     // Write this server's record with the plan, or the new key would count as lost.
-    let held = super::held(shared, &records).map_err(Status::internal_error)?;
-    write(shared, &next, &records, Some(held)).await
+    let held = super::held(server, &records).map_err(Status::internal_error)?;
+    write(server, &next, &records, Some(held)).await
 }
 
-async fn forget(shared: &ServerState, id: KeyId) -> Result<(), Status> {
-    let records = read(shared).await?;
-    let plan = idle_plan(shared, &records)?;
+async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
+    let records = read(server).await?;
+    let plan = idle_plan(server, &records)?;
     if plan.key == id {
         let message = format!("the key {id} is in use; rotate it first (`skiff secrets-encrypt rotate`)");
         return Err(Status::failure(409, "Conflict", message));
@@ -133,41 +138,44 @@ async fn forget(shared: &ServerState, id: KeyId) -> Result<(), Status> {
     if !records.servers.values().any(|held| held.keys.contains(&id)) {
         return Err(Status::failure(404, "NotFound", format!("no server has a key {id}")));
     }
-    let count = rewrite::count(&shared.store, &[]).await.map_err(store_status)?.sealed.remove(&id).unwrap_or(0);
+
+    let mut counts = rewrite::count(&server.store, &[]).await.map_err(store_status)?;
+    let count = counts.sealed.remove(&id).unwrap_or(0);
     if count > 0 {
         // Trigger another re-encryption pass, so that a later retry succeeds.
         let again = KeyPlan { rewritten: Vec::new(), ..plan.clone() };
-        write(shared, &again, &records, None).await?;
+        write(server, &again, &records, None).await?;
         let message = format!(
             "the store has {} encrypted with the key {id}; re-encryption is in progress, try again",
             skiff_types::plural::count(count, "value")
         );
         return Err(Status::failure(409, "Conflict", message));
     }
+
     let mut next = plan.clone();
     next.forgotten.push(id);
-    write(shared, &next, &records, None).await
+    write(server, &next, &records, None).await
 }
 
 /// Deletes values that no server can decrypt.
-async fn drop_undecryptable(shared: &ServerState, id: KeyId) -> Result<(), Status> {
-    let records = read(shared).await?;
+async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Status> {
+    let records = read(server).await?;
     let holds = records.servers.values().any(|held| held.keys.contains(&id));
-    if holds && !shared.sealing.ring.keys().contains(id) {
+    if holds && !server.key_manager.ring.keys().contains(id) {
         let message = format!("another server has the key {id}, and this one is about to receive it; try again");
         return Err(Status::failure(409, "Conflict", message));
     }
-    let dropped = rewrite::delete_undecryptable(shared, id).await.map_err(store_status)?;
+    let dropped = rewrite::delete_undecryptable(server, id).await.map_err(store_status)?;
     match dropped {
         0 => Err(Status::failure(404, "NotFound", format!("no undecryptable value is encrypted with the key {id}"))),
         _ => Ok(()),
     }
 }
 
-async fn write(shared: &ServerState, plan: &KeyPlan, records: &KeyRecords, also: Option<Op>) -> Result<(), Status> {
+async fn write(server: &ServerState, plan: &KeyPlan, records: &KeyRecords, also: Option<Op>) -> Result<(), Status> {
     let mut txn = plan_txn(plan, records, None).map_err(Status::internal_error)?;
     txn.success.extend(also);
-    let done = shared.store.txn(txn).await.map_err(store_status)?;
+    let done = server.store.txn(txn).await.map_err(store_status)?;
     match done.succeeded {
         true => Ok(()),
         false => Err(Status::failure(

@@ -57,8 +57,8 @@ pub enum KeyAction {
 }
 
 /// Returns the next action, or `None` if there is nothing to do.
-pub fn next(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
-    own(seen).or_else(|| give(seen)).or_else(|| if seen.leads { lead(seen) } else { None })
+pub fn next(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+    own(input).or_else(|| give(input)).or_else(|| if input.leads { lead(input) } else { None })
 }
 
 /// Whether this server's keys satisfy the plan, which it needs before it may encrypt. Once a key is in use, nothing is
@@ -72,8 +72,8 @@ pub fn follows(plan: Option<&KeyPlan>, keys: &EncryptionKeys) -> bool {
 }
 
 /// Returns an action on this server's keys.
-fn own(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
-    let KeySyncInput { me, records, keys, .. } = *seen;
+fn own(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { me, records, keys, .. } = *input;
     if let Some(plan) = &records.plan {
         if let Some(id) = plan.forgotten.iter().find(|id| keys.contains(**id) && keys.current != Some(**id)) {
             return Some(KeyAction::Forget(*id));
@@ -82,29 +82,32 @@ fn own(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
             return Some(KeyAction::Use(plan.key));
         }
     }
-    let lacking = lacking(seen, keys.ids().collect());
-    if let Some(request_key) = seen.request_key {
+
+    let missing_keys = missing_keys(input, keys.ids().collect());
+    if let Some(request_key) = input.request_key {
         let response =
-            lacking.iter().find(|id| records.given.get(&(me, **id)).is_some_and(|given| given.to == request_key));
+            missing_keys.iter().find(|id| records.given.get(&(me, **id)).is_some_and(|given| given.to == request_key));
         if let Some(id) = response {
             return Some(KeyAction::Take(*id));
         }
-    } else if !lacking.is_empty() {
+    } else if !missing_keys.is_empty() {
         return Some(KeyAction::Request);
     }
-    let request_key = seen.request_key.filter(|_| !lacking.is_empty()).map(<[u8]>::to_vec);
-    let held = ServerKeyRecord::of(keys, seen.prefixes, request_key);
+
+    let request_key = input.request_key.filter(|_| !missing_keys.is_empty()).map(<[u8]>::to_vec);
+    let held = ServerKeyRecord::of(keys, input.prefixes, request_key);
     if records.servers.get(&me) != Some(&held) {
         return Some(KeyAction::Report(held));
     }
+
     let ours = records.given.iter().filter(|((member, _), _)| *member == me);
-    let mut late = ours.filter(|(_, given)| Some(&given.to) != held.asks.as_ref());
-    late.next().map(|((_, id), _)| KeyAction::Drop(*id))
+    let mut stale = ours.filter(|(_, given)| Some(&given.to) != held.asks.as_ref());
+    stale.next().map(|((_, id), _)| KeyAction::Drop(*id))
 }
 
 /// Returns the keys missing from `has`, out of the plan's key and those that other servers have.
-fn lacking(seen: &KeySyncInput<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
-    let records = seen.records;
+fn missing_keys(input: &KeySyncInput<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
+    let records = input.records;
     let known = records.servers.values().flat_map(|held| held.keys.iter().copied());
     let wanted = known.chain(records.plan.iter().map(|plan| plan.key));
     let forgotten = |id: &KeyId| records.plan.as_ref().is_some_and(|plan| plan.forgotten.contains(id));
@@ -115,34 +118,35 @@ fn lacking(seen: &KeySyncInput<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
 }
 
 /// Sends a requested key if this server is the lowest-numbered member that has it.
-fn give(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
-    let KeySyncInput { me, members, records, keys, .. } = *seen;
+fn give(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { me, members, records, keys, .. } = *input;
     for member in members.iter().filter(|member| **member != me) {
         let Some(held) = records.servers.get(member) else { continue };
         let Some(to) = &held.asks else { continue };
-        let Some(id) = lacking(seen, held.keys.clone()).into_iter().find(|id| giver(seen, *id).is_some()) else {
+        let Some(id) = missing_keys(input, held.keys.clone()).into_iter().find(|id| giver(input, *id).is_some()) else {
             continue;
         };
         let given = records.given.get(&(*member, id)).is_some_and(|given| given.to == *to);
-        if !given && keys.contains(id) && giver(seen, id) == Some(me) {
+        if !given && keys.contains(id) && giver(input, id) == Some(me) {
             return Some(KeyAction::Give { id, member: *member, to: to.clone() });
         }
     }
     None
 }
 
-fn giver(seen: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
-    let has = |member: &&MemberId| seen.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
-    seen.members.iter().filter(has).min().copied()
+fn giver(input: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
+    let has = |member: &&MemberId| input.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
+    input.members.iter().filter(has).min().copied()
 }
 
 /// Returns the leader's cluster-wide action.
-fn lead(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
-    let KeySyncInput { members, records, keys, .. } = *seen;
+fn lead(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { members, records, keys, .. } = *input;
     let gone = records.servers.keys().chain(records.given.keys().map(|(member, _)| member));
     if let Some(gone) = gone.into_iter().find(|member| !members.contains(member)) {
         return Some(KeyAction::Clear(*gone));
     }
+
     let Some(plan) = &records.plan else {
         // Wait for all members' records before generating a key, because one may already have a key.
         if !members.iter().all(|member| records.servers.contains_key(member)) {
@@ -151,11 +155,13 @@ fn lead(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
         let Some(key) = keys.current.or_else(|| keys.ids().last()) else { return Some(KeyAction::Generate) };
         return Some(KeyAction::Plan(KeyPlan { key, in_use: false, rewritten: Vec::new(), forgotten: Vec::new() }));
     };
-    let reported = members.iter().all(|member| records.servers.contains_key(member));
-    let lost = reported && giver(seen, plan.key).is_none() && !keys.contains(plan.key);
-    if lost {
+
+    let have_all_reported = members.iter().all(|member| records.servers.contains_key(member));
+    let is_lost = have_all_reported && giver(input, plan.key).is_none() && !keys.contains(plan.key);
+    if is_lost {
         return Some(KeyAction::Replace(plan.clone()));
     }
+
     let all = |is: &dyn Fn(&ServerKeyRecord) -> bool| {
         members.iter().all(|member| records.servers.get(member).is_some_and(is))
     };
@@ -163,13 +169,14 @@ fn lead(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
         let everywhere = all(&|held| held.keys.contains(&plan.key));
         return everywhere.then(|| KeyAction::Plan(KeyPlan { in_use: true, ..plan.clone() }));
     }
+
     // No server writes with another key under this plan. One that joined with older keys or was down shows as
     // incomplete.
     if !all(&|held| held.seals_with == Some(plan.key)) {
         return None;
     }
 
-    let prefixes = records.prefixes(seen.prefixes);
+    let prefixes = records.prefixes(input.prefixes);
     if !plan.covers(&prefixes) {
         return Some(KeyAction::Rewrite(plan.clone()));
     }

@@ -16,7 +16,7 @@ pub(crate) mod purge;
 mod rewrite;
 
 use crate::ServerState;
-use crate::state::key_records::{KeyPlan, KeyRecords, ServerKeyRecord};
+use crate::state::key_records::{self, KeyPlan, KeyRecords, ServerKeyRecord};
 pub use crate::state::keyring::KeyManager;
 use crate::state::keyring::plan_txn;
 use anyhow::Context as _;
@@ -32,12 +32,12 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs for the life of the process.
-pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
-    let mut task = KeySyncTask { shared, request: None, is_first_plan: false };
+pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+    let mut task = KeySyncTask { server, request: None, is_first_plan: false };
     loop {
-        let range = KeyRange::prefix(crate::state::key_records::PREFIX);
-        let mut watcher = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await?;
-        let mut leadership = task.shared.store.leadership();
+        let range = KeyRange::prefix(key_records::PREFIX);
+        let mut watcher = task.server.store.watch(WatchRequest { range, ..Default::default() }).await?;
+        let mut leadership = task.server.store.leadership();
         let mut members = Vec::new();
         loop {
             members.clone_from(&task.members());
@@ -61,7 +61,7 @@ pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
 }
 
 struct KeySyncTask {
-    shared: Arc<ServerState>,
+    server: Arc<ServerState>,
     /// The private key of this server's pending key request.
     request: Option<KeyRequest>,
     /// This task wrote the cluster's first plan, and has not re-encrypted anything since.
@@ -70,7 +70,7 @@ struct KeySyncTask {
 
 impl KeySyncTask {
     fn members(&self) -> Vec<MemberId> {
-        self.shared.store.members().into_iter().map(|m| m.id).collect()
+        self.server.store.members().into_iter().map(|m| m.id).collect()
     }
 
     /// Executes actions until none is left or one fails.
@@ -80,44 +80,47 @@ impl KeySyncTask {
     }
 
     async fn step(&mut self, members: &[MemberId]) -> anyhow::Result<bool> {
-        let shared = self.shared.clone();
-        let store = &shared.store;
-        let records = crate::state::key_records::read(store).await?;
-        let leading = store.leadership().borrow().clone();
-        let keys = shared.sealing.ring.keys();
-        let seen = KeySyncInput {
+        let server = self.server.clone();
+        let store = &server.store;
+        let records = key_records::read(store).await?;
+        let leadership = store.leadership().borrow().clone();
+        let keys = server.key_manager.ring.keys();
+
+        let input = KeySyncInput {
             me: store.id(),
-            leads: leading.is_leader(),
+            leads: leadership.is_leader(),
             members,
             records: &records,
             keys: &keys,
             request_key: self.request.as_ref().map(KeyRequest::public),
-            prefixes: shared.objects.sealing().prefixes(),
+            prefixes: server.objects.sealing().prefixes(),
         };
+
         let follows = decide::follows(records.plan.as_ref(), &keys).then_some(records.plan_revision);
-        shared.sealing.follows.send_if_modified(|now| std::mem::replace(now, follows) != follows);
-        let Some(act) = decide::next(&seen) else { return Ok(false) };
-        self.act(act, &records, leading.term).await?;
+        server.key_manager.follows.send_if_modified(|now| std::mem::replace(now, follows) != follows);
+
+        let Some(action) = decide::next(&input) else { return Ok(false) };
+        self.act(action, &records, leadership.term).await?;
         Ok(true)
     }
 
-    async fn act(&mut self, act: KeyAction, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
-        let shared = self.shared.clone();
-        let (store, manager) = (&shared.store, &shared.sealing);
+    async fn act(&mut self, action: KeyAction, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
+        let server = self.server.clone();
+        let store = &server.store;
+        let manager = &server.key_manager;
         let me = store.id();
-        match act {
+
+        match action {
             KeyAction::Take(id) => {
                 let given = records.given.get(&(me, id)).context("the key response is gone")?;
                 // A request key is used only once, whether or not decryption succeeds.
                 let key = self.request.take().context("no key request is pending")?.decrypt(given);
-                self.write(Txn::of(Op::delete(crate::state::key_records::given_key(me, id)))).await?;
+                self.write(Txn::of(Op::delete(key_records::given_key(me, id)))).await?;
                 let key = key?;
                 manager.change(|keys| keys.add(key))?;
                 tracing::info!(%id, "this server received an encryption key");
             }
-            KeyAction::Drop(id) => {
-                self.write(Txn::of(Op::delete(crate::state::key_records::given_key(me, id)))).await?
-            }
+            KeyAction::Drop(id) => self.write(Txn::of(Op::delete(key_records::given_key(me, id)))).await?,
             KeyAction::Request => self.request = Some(KeyRequest::new()?),
             KeyAction::Use(id) => {
                 manager.change(|keys| keys.current = Some(id))?;
@@ -128,17 +131,16 @@ impl KeySyncTask {
                 tracing::info!(%id, "this server has deleted the key");
             }
             KeyAction::Report(held) => {
-                let asks = held.asks.is_some();
-                self.write(Txn::of(Op::put(crate::state::key_records::server_key(me), skiff_json::to_vec(&held)?)))
-                    .await?;
-                if !asks {
+                let is_requesting = held.asks.is_some();
+                self.write(Txn::of(Op::put(key_records::server_key(me), skiff_json::to_vec(&held)?))).await?;
+                if !is_requesting {
                     self.request = None;
                 }
             }
             KeyAction::Give { id, member, to } => {
                 let keys = manager.ring.keys();
                 let given = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
-                let put = Op::put(crate::state::key_records::given_key(member, id), skiff_json::to_vec(&given)?);
+                let put = Op::put(key_records::given_key(member, id), skiff_json::to_vec(&given)?);
                 self.write(Txn::of(put)).await?;
                 tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
@@ -153,10 +155,10 @@ impl KeySyncTask {
             KeyAction::Replace(plan) => self.replace(plan, records, term).await?,
             KeyAction::Rewrite(plan) => self.rewrite(plan, records, term).await?,
             KeyAction::Clear(member) => {
-                let given = records.given.keys().filter(|(m, _)| *m == member);
+                let given = records.given.keys().filter(|(owner, _)| *owner == member);
                 let mut ops: Vec<_> =
-                    given.map(|(m, id)| Op::delete(crate::state::key_records::given_key(*m, *id))).collect();
-                ops.push(Op::delete(crate::state::key_records::server_key(member)));
+                    given.map(|(owner, id)| Op::delete(key_records::given_key(*owner, *id))).collect();
+                ops.push(Op::delete(key_records::server_key(member)));
                 self.write(Txn { success: ops, fence: Some(term), ..Default::default() }).await?;
             }
         }
@@ -165,31 +167,33 @@ impl KeySyncTask {
 
     async fn replace(&self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
         let lost = plan.key;
-        let sealed = rewrite::count(&self.shared.store, &[]).await?.sealed;
+        let sealed = rewrite::count(&self.server.store, &[]).await?.sealed;
         if let Some(count) = sealed.get(&lost) {
             anyhow::bail!(
                 "no server has the key {lost}, with which {count} objects are encrypted; restore it from a backup into server/sealing.keys of a server and restart that server, or delete the objects (skiff secrets-encrypt drop {lost})"
             );
         }
+
         let key = EncryptionKey::generate()?;
         let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan };
-        self.shared.sealing.change(|keys| keys.add(key))?;
+        self.server.key_manager.change(|keys| keys.add(key))?;
         tracing::warn!(
             "no server has the key {lost}, and nothing is encrypted with it; the key {} replaces it",
             next.key
         );
+
         let mut txn = plan_txn(&next, records, Some(term))?;
-        txn.success.push(held(&self.shared, records)?);
+        txn.success.push(held(&self.server, records)?);
         self.write(txn).await
     }
 
     async fn rewrite(&mut self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
-        let own = self.shared.objects.sealing().prefixes();
+        let own = self.server.objects.sealing().prefixes();
         let prefixes = records.prefixes(own);
         let is_encrypted_from_start = std::mem::take(&mut self.is_first_plan)
             && prefixes.iter().all(|prefix| own.contains(prefix))
-            && rewrite::count(&self.shared.store, &prefixes).await?.clear == 0;
-        rewrite::rewrite(&self.shared, records, &plan, &prefixes, term).await?;
+            && rewrite::count(&self.server.store, &prefixes).await?.clear == 0;
+        rewrite::rewrite(&self.server, records, &plan, &prefixes, term).await?;
 
         let mut txn = plan_txn(&KeyPlan { rewritten: prefixes, ..plan }, records, Some(term))?;
         if !is_encrypted_from_start {
@@ -201,19 +205,20 @@ impl KeySyncTask {
     /// Commits a transaction and waits until this server has applied it.
     async fn write(&self, txn: Txn) -> anyhow::Result<()> {
         // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
-        self.shared.store.barrier().await?;
+        self.server.store.barrier().await?;
 
-        let done = self.shared.store.txn(txn).await?;
-        self.shared.store.wait_for(done.revision).await?;
+        let done = self.server.store.txn(txn).await?;
+        self.server.store.wait_for(done.revision).await?;
         Ok(())
     }
 }
 
 /// Builds a write of this server's key record. It must accompany a plan with a new key, which would otherwise count as
 /// lost.
-pub(super) fn held(shared: &ServerState, records: &KeyRecords) -> anyhow::Result<Op> {
-    let (me, keys) = (shared.store.id(), shared.sealing.ring.keys());
-    let asks = records.servers.get(&me).and_then(|held| held.asks.clone());
-    let held = ServerKeyRecord::of(&keys, shared.objects.sealing().prefixes(), asks);
-    Ok(Op::put(crate::state::key_records::server_key(me), skiff_json::to_vec(&held)?))
+pub(super) fn held(server: &ServerState, records: &KeyRecords) -> anyhow::Result<Op> {
+    let me = server.store.id();
+    let keys = server.key_manager.ring.keys();
+    let request_key = records.servers.get(&me).and_then(|held| held.asks.clone());
+    let held = ServerKeyRecord::of(&keys, server.objects.sealing().prefixes(), request_key);
+    Ok(Op::put(key_records::server_key(me), skiff_json::to_vec(&held)?))
 }

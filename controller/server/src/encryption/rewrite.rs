@@ -43,7 +43,8 @@ pub struct EncryptionCounts {
 }
 
 pub async fn count(store: &Store, prefixes: &[String]) -> Result<EncryptionCounts, skiff_store::Error> {
-    let (mut found, mut pages) = (EncryptionCounts::default(), Pages::of(store));
+    let mut found = EncryptionCounts::default();
+    let mut pages = Pages::of(store);
     while let Some(page) = pages.next().await? {
         for kv in page {
             match sealed_with(&kv.value) {
@@ -69,21 +70,23 @@ fn is_named(kv: &KeyValue, prefixes: &[String]) -> bool {
 /// Fails if the store is unavailable, leadership is lost or the plan has changed. Undecryptable values are reported
 /// after everything else is done.
 pub async fn rewrite(
-    shared: &ServerState,
+    server: &ServerState,
     records: &KeyRecords,
     plan: &KeyPlan,
     prefixes: &[String],
     term: Term,
 ) -> anyhow::Result<()> {
-    let ring = &shared.sealing.ring;
-    let (mut undecryptable, mut pages) = (Vec::new(), Pages::of(&shared.store));
+    let ring = &server.key_manager.ring;
+    let mut undecryptable = Vec::new();
+    let mut pages = Pages::of(&server.store);
     while let Some(page) = pages.next().await.context("reading the store")? {
         for kv in page {
             let id = sealed_with(&kv.value);
-            let due = if id.is_some() { id != Some(plan.key) } else { is_named(&kv, prefixes) };
-            if !due {
+            let needs_rewrite = if id.is_some() { id != Some(plan.key) } else { is_named(&kv, prefixes) };
+            if !needs_rewrite {
                 continue;
             }
+
             let plain = match ring.open(&kv.key, &kv.value) {
                 Ok(opened) => opened.map_or_else(|| kv.value.clone(), Into::into),
                 Err(error) => {
@@ -91,19 +94,21 @@ pub async fn rewrite(
                     continue;
                 }
             };
-            let sealed = ring.seal(&kv.key, &plain)?.context("this server has no key in use")?;
+
+            let encrypted = ring.seal(&kv.key, &plain)?.context("this server has no key in use")?;
             let txn = Txn {
                 compare: vec![
                     Compare::mod_revision(kv.key.clone(), kv.mod_revision),
                     Compare::mod_revision(PLAN, records.plan_revision),
                 ],
-                success: vec![Op::put(kv.key.clone(), sealed)],
+                success: vec![Op::put(kv.key.clone(), encrypted)],
                 fence: Some(term),
                 ..Default::default()
             };
-            shared.store.txn(txn).await.with_context(|| format!("encrypting {}", String::from_utf8_lossy(&kv.key)))?;
+            server.store.txn(txn).await.with_context(|| format!("encrypting {}", String::from_utf8_lossy(&kv.key)))?;
         }
     }
+
     match undecryptable.first() {
         None => Ok(()),
         Some(first) => {
@@ -116,11 +121,12 @@ pub async fn rewrite(
 }
 
 /// Deletes the values under `key` that this server cannot decrypt, and returns their number.
-pub async fn delete_undecryptable(shared: &ServerState, key: KeyId) -> Result<usize, skiff_store::Error> {
-    let (mut dropped, mut pages) = (0, Pages::of(&shared.store));
+pub async fn delete_undecryptable(server: &ServerState, key: KeyId) -> Result<usize, skiff_store::Error> {
+    let mut dropped = 0;
+    let mut pages = Pages::of(&server.store);
     while let Some(page) = pages.next().await? {
         for kv in page.into_iter().filter(|kv| sealed_with(&kv.value) == Some(key)) {
-            if shared.sealing.ring.open(&kv.key, &kv.value).is_ok() {
+            if server.key_manager.ring.open(&kv.key, &kv.value).is_ok() {
                 continue;
             }
             let txn = Txn {
@@ -128,7 +134,7 @@ pub async fn delete_undecryptable(shared: &ServerState, key: KeyId) -> Result<us
                 success: vec![Op::delete(kv.key.clone())],
                 ..Default::default()
             };
-            dropped += usize::from(shared.store.txn(txn).await?.succeeded);
+            dropped += usize::from(server.store.txn(txn).await?.succeeded);
             tracing::warn!(key = %String::from_utf8_lossy(&kv.key), "deleted an undecryptable value at an administrator's request");
         }
     }

@@ -62,7 +62,7 @@ impl Observer {
             virtual_ip: server.virtual_ip.get().map(|ip| virtual_ip::api::status(server, ip)),
             backups,
             certificates,
-            ca_expiry: self.certificates.ca_expiry(server.authority.bundle()),
+            ca_expiry: self.certificates.ca_expiry(server.cluster_ca.bundle()),
         }
     }
 

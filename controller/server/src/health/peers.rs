@@ -88,7 +88,7 @@ async fn query(
 ) -> anyhow::Result<(Option<ServerHealth>, Channel)> {
     let channel = match channel {
         Some(channel) => channel,
-        None => grpc::with_trust(&member.client_addr, server.authority.trust(), Some(&server.own))?,
+        None => grpc::with_trust(&member.client_addr, server.cluster_ca.trust(), Some(&server.own))?,
     };
 
     let mut client = grpc::client(channel.clone());

@@ -44,61 +44,66 @@ fn not_found(reference: &str) -> String {
 
 /// Adds images to the catalog. Returns once all reachable servers have them, so that losing this server loses no image.
 async fn publish(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     named: Vec<(ImageName, Digest)>,
     entering: tokio::sync::RwLockReadGuard<'_, ()>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
-    let store = shared.images.store.clone();
+    let store = server.images.store.clone();
     blocking(move || store.sync()).await?;
+
     let mut records = Vec::new();
     for (name, manifest) in named {
-        records.push(record(shared, &name, &manifest).await?);
+        records.push(record(server, &name, &manifest).await?);
     }
-    catalog::put(&shared.store, &records).await?;
+
+    catalog::put(&server.store, &records).await?;
     drop(entering);
-    replicate::wait_for_replication(shared, &records).await;
+    replicate::wait_for_replication(server, &records).await;
     Ok(records)
 }
 
 /// Imports an archive into the cluster. Returns one record per name, at least one.
 pub async fn import(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     chunks: mpsc::Receiver<pb::ImageChunk>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
-    let entering = shared.images.entering.read().await;
-    let taken = transfer::read_archive(&shared.images.store, chunks, |store, archive| {
+    let entering = server.images.entering.read().await;
+    let imported = transfer::read_archive(&server.images.store, chunks, |store, archive| {
         let images = store.import_blobs(archive)?;
         // An archive may reference blobs that it does not contain.
         images.iter().try_for_each(|(manifest, _)| store.check(manifest))?;
         Ok(images)
     });
+
     let mut named = Vec::new();
-    for (manifest, names) in taken.await.map_err(rejected)? {
+    for (manifest, names) in imported.await.map_err(rejected)? {
         for name in names {
-            named.push((naming::name(shared, &name.to_string()).map_err(rejected)?, manifest.clone()));
+            named.push((naming::name(server, &name.to_string()).map_err(rejected)?, manifest.clone()));
         }
     }
     if named.is_empty() {
         return Err(rejected("the archive names no image; give it a tag when you save it"));
     }
-    publish(shared, named, entering).await
+
+    publish(server, named, entering).await
 }
 
 /// Pulls an image from its registry into the cluster.
 pub async fn pull(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     request: pb::PullRequest,
     progress: tokio::sync::watch::Sender<pb::PullProgress>,
 ) -> Result<pb::ImageRecord, NodeApiError> {
     let name = ImageName::parse(&request.reference).map_err(rejected)?;
     let credentials = Credentials::from_docker_config(&request.docker_config, &name);
-    let entering = shared.images.entering.read().await;
+
+    let entering = server.images.entering.read().await;
     let on_progress = |PullProgress { layers, layers_total, bytes, bytes_total, .. }| {
         progress.send_replace(pb::PullProgress { layers, layers_total, bytes, bytes_total, image: None });
     };
-    let pulled = shared.images.store.pull_packed(&name, credentials.as_ref(), &on_progress).await;
+    let pulled = server.images.store.pull_packed(&name, credentials.as_ref(), &on_progress).await;
     let manifest = pulled.map_err(rejected)?;
-    let records = publish(shared, vec![(name, manifest)], entering).await?;
+    let records = publish(server, vec![(name, manifest)], entering).await?;
     records.into_iter().next().ok_or_else(|| rejected("nothing was pulled"))
 }
 
@@ -114,29 +119,31 @@ fn match_record<'r>(records: &'r [pb::ImageRecord], name: &ImageName) -> Option<
 }
 
 /// Resolves a reference by tag, or by the digest of a manifest or of an index that contains it.
-async fn find(shared: &ServerState, reference: &str) -> Result<Option<Digest>, NodeApiError> {
-    let name = naming::name(shared, reference).map_err(rejected)?;
-    if let Some(found) = find_by_name(shared, name.clone()).await? {
+async fn find(server: &ServerState, reference: &str) -> Result<Option<Digest>, NodeApiError> {
+    let name = naming::name(server, reference).map_err(rejected)?;
+    if let Some(found) = find_by_name(server, name.clone()).await? {
         return Ok(Some(found));
     }
 
-    match naming::by_recorded_host(&shared.store, &name).await.map_err(catalog::unavailable)? {
-        Some(name) => find_by_name(shared, name).await,
+    match naming::by_recorded_host(&server.store, &name).await.map_err(catalog::unavailable)? {
+        Some(name) => find_by_name(server, name).await,
         None => Ok(None),
     }
 }
 
-async fn find_by_name(shared: &ServerState, name: ImageName) -> Result<Option<Digest>, NodeApiError> {
-    let mut records = catalog::of(&shared.store, &name.family()).await?;
+async fn find_by_name(server: &ServerState, name: ImageName) -> Result<Option<Digest>, NodeApiError> {
+    let mut records = catalog::of(&server.store, &name.family()).await?;
     if let Some(old) = name.without_library().filter(|_| match_record(&records, &name).is_none()) {
-        records.extend(catalog::of(&shared.store, &old.family()).await?);
+        records.extend(catalog::of(&server.store, &old.family()).await?);
     }
+
     let manifest = |record: &pb::ImageRecord| Digest::parse(&record.manifest).ok();
     if let Some(found) = match_record(&records, &name) {
         return Ok(manifest(found));
     }
+
     let Some(wanted) = name.digest else { return Ok(None) };
-    let store = shared.images.store.clone();
+    let store = server.images.store.clone();
     blocking(move || {
         let mut roots = records.iter().filter_map(manifest);
         Ok(roots.any(|root| store.closure(&root).is_ok_and(|below| below.contains(&wanted))).then_some(wanted))
@@ -146,23 +153,26 @@ async fn find_by_name(shared: &ServerState, name: ImageName) -> Result<Option<Di
 
 /// Lists the catalog, or looks up one reference if this server has it completely. With an architecture, returns that
 /// platform's manifest.
-pub async fn list(shared: &Arc<ServerState>, request: pb::ImageRequest) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
+pub async fn list(server: &Arc<ServerState>, request: pb::ImageRequest) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     if request.reference.is_empty() {
-        return catalog::all(&shared.store).await;
+        return catalog::all(&server.store).await;
     }
-    let Some(root) = find(shared, &request.reference).await? else { return Ok(Vec::new()) };
-    let store = shared.images.store.clone();
+    let Some(root) = find(server, &request.reference).await? else { return Ok(Vec::new()) };
+
+    let store = server.images.store.clone();
     blocking(move || {
         if !store.is_complete(&root) {
             return Ok(Vec::new());
         }
-        let of = Some(request.architecture.as_str()).filter(|architecture| !architecture.is_empty());
-        let sent = match of {
+
+        let architecture = Some(request.architecture.as_str()).filter(|architecture| !architecture.is_empty());
+        let sent = match architecture {
             Some(architecture) => store.manifest_for(&root, architecture)?,
             None => Some(root.clone()),
         };
         let Some(sent) = sent else { return Ok(Vec::new()) };
-        let summary = store.summary(&sent, of)?;
+
+        let summary = store.summary(&sent, architecture)?;
         Ok(vec![pb::ImageRecord {
             reference: request.reference,
             digest: summary.id.to_string(),
@@ -178,29 +188,32 @@ pub async fn list(shared: &Arc<ServerState>, request: pb::ImageRequest) -> Resul
 
 /// Streams an image archive under the requested name.
 pub async fn send(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     request: pb::ImageRequest,
 ) -> Result<mpsc::Receiver<pb::ImageChunk>, NodeApiError> {
     let name = ImageName::parse(&request.reference).map_err(rejected)?.to_string();
-    let root = find(shared, &request.reference).await?.ok_or_else(|| rejected(not_found(&request.reference)))?;
+    let root = find(server, &request.reference).await?.ok_or_else(|| rejected(not_found(&request.reference)))?;
+
     let sent = match request.architecture.as_str() {
         "" => Some(root),
         architecture => {
-            let (store, architecture) = (shared.images.store.clone(), architecture.to_owned());
+            let store = server.images.store.clone();
+            let architecture = architecture.to_owned();
             blocking(move || store.manifest_for(&root, &architecture)).await?
         }
     };
     let sent = sent.ok_or_else(|| rejected(format!("{name} has no variant for linux/{}", request.architecture)))?;
+
     let without = request.have.iter().filter_map(|text| Digest::parse(text).ok()).collect();
-    Ok(transfer::send_packed(&shared.images.store, sent, name, without))
+    Ok(transfer::send_packed(&server.images.store, sent, name, without))
 }
 
 /// Removes a name from the catalog. Servers then delete unreferenced blobs; nodes retain their copies.
-pub async fn remove(shared: &Arc<ServerState>, reference: &str) -> Result<pb::ImageRecord, NodeApiError> {
-    let name = naming::name(shared, reference).map_err(rejected)?;
-    let mut removed = catalog::remove(&shared.store, &name.to_string()).await?;
+pub async fn remove(server: &Arc<ServerState>, reference: &str) -> Result<pb::ImageRecord, NodeApiError> {
+    let name = naming::name(server, reference).map_err(rejected)?;
+    let mut removed = catalog::remove(&server.store, &name.to_string()).await?;
     if let Some(old) = name.without_library() {
-        removed = removed.or(catalog::remove(&shared.store, &old.to_string()).await?);
+        removed = removed.or(catalog::remove(&server.store, &old.to_string()).await?);
     }
     removed.ok_or_else(|| rejected(not_found(reference)))
 }

@@ -14,24 +14,24 @@ use std::net::{Ipv4Addr, SocketAddr};
 /// value has one host name per line.
 const RECORDS: &str = "/skiff/registry-hosts/";
 
-fn addresses(shared: &ServerState) -> Vec<String> {
-    let mut addresses = shared.servers();
-    addresses.extend(shared.virtual_ip.get().map(|ip| SocketAddr::new(ip, shared.options.listen.port()).to_string()));
+fn addresses(server: &ServerState) -> Vec<String> {
+    let mut addresses = server.servers();
+    addresses.extend(server.virtual_ip.get().map(|ip| SocketAddr::new(ip, server.options.listen.port()).to_string()));
     addresses
 }
 
-fn names_from_flags(shared: &ServerState) -> Vec<String> {
-    let port = shared.options.listen.port();
-    let mut names = shared.options.registry_names.clone();
-    names.extend(shared.options.tls_san.iter().map(|name| format!("{name}:{port}")));
+fn names_from_flags(server: &ServerState) -> Vec<String> {
+    let port = server.options.listen.port();
+    let mut names = server.options.registry_names.clone();
+    names.extend(server.options.tls_san.iter().map(|name| format!("{name}:{port}")));
     names
 }
 
 /// Returns the current host names of this cluster's registry.
-fn aliases(shared: &ServerState) -> Vec<String> {
-    let port = shared.options.listen.port();
+fn aliases(server: &ServerState) -> Vec<String> {
+    let port = server.options.listen.port();
     let local = vec![format!("localhost:{port}"), SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()];
-    [addresses(shared), names_from_flags(shared), local].concat()
+    [addresses(server), names_from_flags(server), local].concat()
 }
 
 fn canonicalize(name: ImageName, aliases: &[String]) -> ImageName {
@@ -42,13 +42,13 @@ fn canonicalize(name: ImageName, aliases: &[String]) -> ImageName {
 }
 
 /// Returns the canonical name of an image reference.
-pub fn name(shared: &ServerState, reference: &str) -> skiff_runtime::Result<ImageName> {
-    Ok(canonicalize(ImageName::parse(reference)?, &aliases(shared)))
+pub fn name(server: &ServerState, reference: &str) -> skiff_runtime::Result<ImageName> {
+    Ok(canonicalize(ImageName::parse(reference)?, &aliases(server)))
 }
 
 /// Records the current host names.
-pub async fn record(shared: &ServerState) -> Result<(), Error> {
-    record_hosts(&shared.store, &shared.options.name, &names_from_flags(shared), &addresses(shared)).await
+pub async fn record(server: &ServerState) -> Result<(), Error> {
+    record_hosts(&server.store, &server.options.name, &names_from_flags(server), &addresses(server)).await
 }
 
 async fn record_hosts(store: &Store, server: &str, names: &[String], addresses: &[String]) -> Result<(), Error> {

@@ -27,7 +27,7 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"skiff\"")
 
 /// Backs the registry's names with the catalog.
 pub struct CatalogNames {
-    shared: Arc<ServerState>,
+    server: Arc<ServerState>,
 }
 
 fn entry(record: &pb::ImageRecord) -> Option<NameEntry> {
@@ -36,7 +36,7 @@ fn entry(record: &pb::ImageRecord) -> Option<NameEntry> {
 
 impl NameStore for CatalogNames {
     async fn list(&self, family: &str) -> Result<Vec<NameEntry>, String> {
-        let store = &self.shared.store;
+        let store = &self.server.store;
         let found = match family {
             "" => catalog::all(store).await,
             family => catalog::of(store, family).await,
@@ -46,15 +46,15 @@ impl NameStore for CatalogNames {
 
     /// Returns once all reachable servers have the image, like an import.
     async fn put(&self, entry: NameEntry) -> Result<(), String> {
-        let record = record(&self.shared, &entry.name, &entry.manifest).await.map_err(|error| error.to_string())?;
+        let record = record(&self.server, &entry.name, &entry.manifest).await.map_err(|error| error.to_string())?;
         let records = [record];
-        catalog::put(&self.shared.store, &records).await.map_err(|error| error.to_string())?;
-        replicate::wait_for_replication(&self.shared, &records).await;
+        catalog::put(&self.server.store, &records).await.map_err(|error| error.to_string())?;
+        replicate::wait_for_replication(&self.server, &records).await;
         Ok(())
     }
 
     async fn remove(&self, name: &ImageName) -> Result<(), String> {
-        let removed = catalog::remove(&self.shared.store, &name.to_string()).await;
+        let removed = catalog::remove(&self.server.store, &name.to_string()).await;
         removed.map(drop).map_err(|error| error.to_string())
     }
 }
@@ -64,9 +64,9 @@ struct RegistryService {
 }
 
 /// Returns the registry over this server's images, and its service for the API server.
-pub fn open(shared: &Arc<ServerState>) -> (Arc<Registry<CatalogNames>>, Service) {
-    let names = CatalogNames { shared: shared.clone() };
-    let registry = Arc::new(Registry::new(shared.images.store.clone(), names, shared.images.held.clone()));
+pub fn open(server: &Arc<ServerState>) -> (Arc<Registry<CatalogNames>>, Service) {
+    let names = CatalogNames { server: server.clone() };
+    let registry = Arc::new(Registry::new(server.images.store.clone(), names, server.images.held.clone()));
     (registry.clone(), Service(Arc::new(RegistryService { registry })))
 }
 
@@ -118,6 +118,7 @@ impl ExtraService for RegistryService {
             }
             _ => &status.message,
         };
+
         let mut response = served(RegistryError::new(code, message).response());
         if code == ErrorCode::Unauthorized {
             response.headers_mut().insert(WWW_AUTHENTICATE, CHALLENGE);
@@ -131,7 +132,7 @@ impl ExtraService for RegistryService {
         async move {
             let route = match Route::read(request.uri().path()) {
                 Ok(route) => route,
-                Err(refusal) => return served(refusal.response()),
+                Err(rejection) => return served(rejection.response()),
             };
             let may_read = |repository: Repository| may(right(skiff_registry::Permission::Pull, &repository));
             served(registry.handle(route, request, &may_read).await)

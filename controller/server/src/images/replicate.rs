@@ -52,19 +52,19 @@ async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
     }
 }
 
-async fn reconcile(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
-    naming::record(shared).await.map_err(catalog::unavailable)?;
+async fn reconcile(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
+    naming::record(server).await.map_err(catalog::unavailable)?;
 
-    let catalogue = adopt(shared, catalog::all(&shared.store).await?).await?;
-    let store = shared.images.store.clone();
+    let catalogue = adopt(server, catalog::all(&server.store).await?).await?;
+    let store = server.images.store.clone();
     let missing = blocking(move || {
         let is_missing = |record: &pb::ImageRecord| manifest(record).is_some_and(|root| !store.is_complete(&root));
         Ok(catalogue.into_iter().filter(is_missing).collect::<Vec<_>>())
     });
     for record in missing.await? {
-        fetch(shared, &record).await;
+        fetch(server, &record).await;
     }
-    collect(shared).await
+    collect(server).await
 }
 
 fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
@@ -73,14 +73,14 @@ fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
 
 /// Fills in the manifest of records from older versions, which stored images unpacked, if this server has the image.
 async fn adopt(
-    shared: &Arc<ServerState>,
+    server: &Arc<ServerState>,
     mut catalogue: Vec<pb::ImageRecord>,
 ) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     for record in catalogue.iter_mut().filter(|record| record.manifest.is_empty()) {
-        let image = shared.images.store.resolve(&record.reference);
+        let image = server.images.store.resolve(&record.reference);
         if let Some(image) = image.filter(|image| image.id.as_str() == record.digest) {
             record.manifest = image.manifest.to_string();
-            catalog::put(&shared.store, std::slice::from_ref(record)).await?;
+            catalog::put(&server.store, std::slice::from_ref(record)).await?;
         }
     }
     Ok(catalogue)
@@ -108,10 +108,11 @@ fn named(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Option<BTreeSet<D
 }
 
 /// Deletes unreferenced blobs, unless an import is in progress.
-async fn collect(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
-    let Ok(_alone) = shared.images.entering.try_write() else { return Ok(()) };
-    let catalogue = catalog::all(&shared.store).await?;
-    let (store, held) = (shared.images.store.clone(), shared.images.held.clone());
+async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
+    let Ok(_alone) = server.images.entering.try_write() else { return Ok(()) };
+    let catalogue = catalog::all(&server.store).await?;
+    let store = server.images.store.clone();
+    let held = server.images.held.clone();
     let freed = blocking(move || match named(&store, &catalogue) {
         Some(named) => store.keep_only(|blob| named.contains(blob) || held.is_held(blob, Instant::now())),
         None => Ok(GcStats::default()),
@@ -124,24 +125,28 @@ async fn collect(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
 }
 
 /// Fetches an image from the first server whose copy matches the catalog.
-async fn fetch(shared: &Arc<ServerState>, record: &pb::ImageRecord) {
-    if !fits(&shared.images.store, record) {
+async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) {
+    if !fits(&server.images.store, record) {
         tracing::warn!(
             "not enough disk space for the image {}: remove other images, or use a larger disk",
             record.reference
         );
         return;
     }
-    for (server, channel) in others(shared) {
+
+    for (peer, channel) in others(server) {
         let Ok(Some(remote)) = lookup_on(channel.clone(), &record.reference).await else { continue };
         if remote.manifest != record.manifest {
             continue;
         }
-        match transfer::fetch_packed(&shared.images.store, channel, &remote, None).await {
+        match transfer::fetch_packed(&server.images.store, channel, &remote, None).await {
             Ok(_) => return,
-            Err(e) => tracing::warn!(server, "fetching the image {} from another server: {e:#}", record.reference),
+            Err(e) => {
+                tracing::warn!(server = peer, "fetching the image {} from another server: {e:#}", record.reference)
+            }
         }
     }
+
     let name = &record.reference;
     tracing::warn!(
         "no reachable server has all of the image {name}: push it again or remove it; until then no image is deleted here"
@@ -157,23 +162,23 @@ async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecor
     Ok(response.into_inner().images.into_iter().next())
 }
 
-fn others(shared: &Arc<ServerState>) -> Vec<(String, Channel)> {
-    let members = shared.store.members().into_iter().filter(|m| m.id != shared.store.id() && !m.client_addr.is_empty());
+fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
+    let members = server.store.members().into_iter().filter(|m| m.id != server.store.id() && !m.client_addr.is_empty());
     members
         .filter_map(|m| {
-            let channel = grpc::with_trust(&m.client_addr, shared.authority.trust(), Some(&shared.own)).ok()?;
+            let channel = grpc::with_trust(&m.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok()?;
             Some((m.name, channel))
         })
         .collect()
 }
 
 /// Waits until all reachable servers have these images.
-pub async fn wait_for_replication(shared: &Arc<ServerState>, records: &[pb::ImageRecord]) {
-    let all = others(shared).into_iter().map(|(server, channel)| async move {
+pub async fn wait_for_replication(server: &Arc<ServerState>, records: &[pb::ImageRecord]) {
+    let all = others(server).into_iter().map(|(peer, channel)| async move {
         let arrived = tokio::time::timeout(REPLICATION_TIMEOUT, arrived(channel, records)).await;
         if !matches!(arrived, Ok(Ok(()))) {
             tracing::warn!(
-                server,
+                server = peer,
                 "a server does not have a new image yet; it will fetch it when it is reachable again"
             );
         }
@@ -193,11 +198,12 @@ async fn arrived(channel: Channel, records: &[pb::ImageRecord]) -> Result<(), to
 
 /// Builds the catalog record of a local manifest.
 pub(super) async fn record(
-    shared: &ServerState,
+    server: &ServerState,
     name: &ImageName,
     manifest: &Digest,
 ) -> Result<pb::ImageRecord, NodeApiError> {
-    let (store, root) = (shared.images.store.clone(), manifest.clone());
+    let store = server.images.store.clone();
+    let root = manifest.clone();
     let summary = blocking(move || store.summary(&root, None)).await?;
     Ok(pb::ImageRecord {
         index: String::new(),

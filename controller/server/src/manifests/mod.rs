@@ -75,7 +75,8 @@ struct Directory {
 impl Directory {
     /// Reads the files that have changed and settled, and forgets deleted ones. Returns whether there were any.
     fn refresh(&mut self, root: &Path) -> bool {
-        let (scan, count) = (scan::scan(root), self.files.len());
+        let scan = scan::scan(root);
+        let count = self.files.len();
         self.files.retain(|path, file| scan.get(path) == Some(&file.stamp));
         let mut is_changed = self.files.len() != count;
         for (path, stamp) in &scan {
@@ -92,6 +93,7 @@ impl Directory {
     async fn apply_pending(&mut self, api: &ApiServer, server: &str) -> bool {
         let mut defined: HashMap<_, _> = self.files.values().flat_map(|file| file.applied.clone()).collect();
         let count = defined.len();
+
         for file in self.files.values_mut().filter(|file| !file.pending.is_empty()) {
             for entry in std::mem::take(&mut file.pending) {
                 let outcome = match &entry {
@@ -109,12 +111,14 @@ impl Directory {
                     }
                 }
             }
+
             if file.pending.is_empty() {
                 let message = format!("{}: applied {} object(s)", file.name, file.applied.len());
                 tracing::info!("manifest {message}");
                 emit(api, server, &file.name, ("Normal", "AppliedManifest"), &message).await;
             }
         }
+
         defined.len() > count
     }
 }
@@ -125,7 +129,8 @@ async fn apply_once(
     document: &Document,
     defined: &mut HashMap<[String; 4], String>,
 ) -> Result<([String; 4], String), Failure> {
-    let (identity, location) = (apply::identity(document), document.location(""));
+    let identity = apply::identity(document);
+    let location = document.location("");
     if let Some(other) = defined.get(&identity) {
         return Err(apply::failure(document, "", &format!("already defined at {other}; remove one of them"), true));
     }
@@ -148,9 +153,9 @@ async fn emit(api: &ApiServer, server: &str, file: &str, (severity, reason): (&s
 }
 
 /// Runs for the life of the process.
-pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
-    let api = shared.api.get().context("the API is not ready")?;
-    let root = shared.files.manifests();
+pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
+    let api = server.api.get().context("the API is not ready")?;
+    let root = server.files.manifests();
     std::fs::create_dir_all(&root).with_context(|| format!("creating {}", root.display()))?;
 
     let mut directory = Directory::default();
@@ -163,7 +168,7 @@ pub(crate) async fn run(shared: Arc<ServerState>) -> TaskResult {
         directory = refreshed;
 
         if is_changed || Instant::now() >= retry_at {
-            let has_progress = directory.apply_pending(api, &shared.options.name).await || is_changed;
+            let has_progress = directory.apply_pending(api, &server.options.name).await || is_changed;
             backoff = if has_progress { POLL_INTERVAL } else { (backoff * 2).min(BACKOFF_MAX) };
             retry_at = Instant::now() + backoff;
         }

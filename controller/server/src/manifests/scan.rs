@@ -10,16 +10,26 @@ pub type Stamp = Result<(u64, u64, i64, i64), String>;
 
 /// Follows symbolic links, and skips hidden entries and other extensions, which covers editors' temporary files.
 pub fn scan(root: &Path) -> BTreeMap<PathBuf, Stamp> {
-    let (mut found, mut visited, mut directories) = (BTreeMap::new(), Vec::new(), vec![root.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut visited = Vec::new();
+    let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         // A link can lead back to a parent.
         let Some(real) = directory.canonicalize().ok().filter(|real| !visited.contains(real)) else { continue };
         visited.push(real);
-        let entries = std::fs::read_dir(&directory).map_err(|e| found.insert(directory, Err(e.to_string())));
-        for entry in entries.into_iter().flatten().flatten() {
+
+        let entries = match std::fs::read_dir(&directory) {
+            Ok(entries) => entries,
+            Err(error) => {
+                found.insert(directory, Err(error.to_string()));
+                continue;
+            }
+        };
+        for entry in entries.flatten() {
             if entry.file_name().as_encoded_bytes().starts_with(b".") {
                 continue;
             }
+
             let path = entry.path();
             let extension = path.extension().unwrap_or_default();
             let stamp = match std::fs::metadata(&path) {

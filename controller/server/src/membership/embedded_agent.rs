@@ -1,8 +1,7 @@
 //! The server's embedded agent, run as a child process and restarted when it exits, and the role label of its Node.
 
-use crate::Options;
-use crate::ServerState;
 use crate::membership::join;
+use crate::{Options, ServerState};
 use anyhow::Context as _;
 use jiff::SignedDuration;
 use nix::sys::signal::{Signal, kill};
@@ -26,7 +25,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts the agent, and fails when it exits.
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
-    let token = Token::generate(server.authority.ca().hash()?, Role::Agent);
+    let token = Token::generate(server.cluster_ca.ca().hash()?, Role::Agent);
     let has_joined = server.options.data_dir.join("agent/node.crt").exists();
 
     // A joined node needs the token only if its Node was deleted. Start it immediately, so that other servers receive

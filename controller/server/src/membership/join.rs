@@ -3,8 +3,7 @@
 //! Tokens are stored like Kubernetes bootstrap tokens: as a Secret in kube-system with an expiry, and a group that
 //! specifies the role.
 
-use crate::Options;
-use crate::ServerFiles;
+use crate::{Options, ServerFiles};
 use anyhow::{Context as _, bail};
 use jiff::SignedDuration;
 use skiff_api::kinds;
@@ -35,6 +34,7 @@ pub async fn prepare(options: &Options, files: &ServerFiles) -> anyhow::Result<V
             options.data_dir.display()
         );
     }
+
     if files.has_cluster() {
         if skiff_store::has_data(&files.store()) {
             return Ok(Vec::new());
@@ -43,6 +43,7 @@ pub async fn prepare(options: &Options, files: &ServerFiles) -> anyhow::Result<V
             return Ok(peers);
         }
     }
+
     match (&options.join, token) {
         (Some((address, _)), Some(token)) => join(options, files, address, &token).await,
         (Some(_), None) => {
@@ -65,12 +66,14 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
         if tokio::time::timeout(QUORUM_WAIT, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
             continue;
         }
+
         let others = store.members().into_iter().filter(|member| member.id != store.id());
         let others: Vec<_> = others.map(|member| format!("{} at {}", member.name, member.peer_addr)).collect();
         // A server that has just joined has no member list yet.
         if others.is_empty() {
             continue;
         }
+
         tracing::warn!(
             "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If their \
              addresses have changed, run `skiff install server --join ADDRESS` here, with the new address of one. \
@@ -79,6 +82,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
             others.join(", "),
             dir.display()
         );
+
         if leadership.wait_for(|now| now.leader.is_some()).await.is_ok() {
             tracing::info!("the servers have a quorum again");
         }
@@ -103,6 +107,7 @@ async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Tok
     if token.role != Role::Server {
         bail!("this is an agent's token; a server that joins needs one from `skiff token create --server`");
     }
+
     let (_, signing_request) = skiff_identity::request(None)?;
     let request = pb::JoinRequest {
         token: token.to_string(),
@@ -112,6 +117,7 @@ async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Tok
         ..Default::default()
     };
     let response = skiff_client::join::join(address, token, request).await?;
+
     let ca = CertPair { certificate: response.ca, key: response.ca_key };
     // Store the peers before the keys. With only the keys, a server that crashed here would bootstrap a separate store.
     files.remember_peers(&response.peers)?;

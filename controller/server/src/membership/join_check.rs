@@ -4,6 +4,7 @@
 
 use super::embedded_agent;
 use crate::ServerState;
+use crate::backup::restored::FORMER_SERVER_KEYS;
 use crate::config::files::ServerFiles;
 use crate::config::flags::{CLUSTER_CIDR, SERVICE_CIDR, Values};
 use crate::config::options::Options;
@@ -115,21 +116,21 @@ pub(crate) async fn adopt_settings(options: Options) -> anyhow::Result<Options> 
 
 /// Adds to a join response what the server `name` checks before it joins.
 pub(crate) async fn describe_cluster(
-    shared: &ServerState,
+    server: &ServerState,
     name: &str,
     response: &mut pb::JoinAnswer,
 ) -> anyhow::Result<()> {
-    response.settings_json = skiff_json::to_vec(&sync::offer(shared).await?)?.into();
-    response.is_voter_name = shared.store.members().iter().any(|member| member.name == name && !member.learner);
+    response.settings_json = skiff_json::to_vec(&sync::offer(server).await?)?.into();
+    response.is_voter_name = server.store.members().iter().any(|member| member.name == name && !member.learner);
 
     // After a restore or a recovery, a new machine takes over the Node of a former server.
-    let range = KeyRange::key(format!("{}{name}", crate::backup::restored::FORMER_SERVER_KEYS));
-    if !shared.store.range(RangeRequest { range, ..Default::default() }).await?.kvs.is_empty() {
+    let range = KeyRange::key(format!("{}{name}", FORMER_SERVER_KEYS));
+    if !server.store.range(RangeRequest { range, ..Default::default() }).await?.kvs.is_empty() {
         return Ok(());
     }
 
     let nodes = kinds::by_resource("", "v1", "nodes").context("nodes are not served")?;
-    if let Some(node) = shared.client()?.find(&nodes, "", name).await? {
+    if let Some(node) = server.client()?.find(&nodes, "", name).await? {
         response.node_key_hash = meta::annotation(&node, NODE_KEY_HASH).unwrap_or_default().to_owned();
     }
     Ok(())

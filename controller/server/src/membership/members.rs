@@ -25,12 +25,12 @@ fn failed(error: Error) -> NodeApiError {
 
 /// Lists the members and whether each API responds. Without a quorum, when the list is needed most, it comes from local
 /// state.
-pub async fn list(shared: &ServerState) -> pb::MemberList {
-    let store = &shared.store;
+pub async fn list(server: &ServerState) -> pb::MemberList {
+    let store = &server.store;
     let is_current = matches!(tokio::time::timeout(RESPONSE_TIMEOUT, store.barrier()).await, Ok(Ok(())));
     let leader = store.leadership().borrow().leader.filter(|_| is_current);
     let described = store.members().into_iter().map(async |member| {
-        let is_up = member.id == store.id() || responds(shared, &member.client_addr).await;
+        let is_up = member.id == store.id() || responds(server, &member.client_addr).await;
         record(&member, leader, is_up)
     });
     let mut members = futures_util::future::join_all(described).await;
@@ -38,15 +38,15 @@ pub async fn list(shared: &ServerState) -> pb::MemberList {
     pb::MemberList { members }
 }
 
-pub fn progress(shared: &ServerState) -> pb::Progress {
+pub fn progress(server: &ServerState) -> pb::Progress {
     let version = skiff_daemon::process::version().into();
-    let virtual_ip = Some(shared.virtual_ip.own.borrow().clone());
-    pb::Progress { version, virtual_ip, applied_index: shared.store.status().applied_index }
+    let virtual_ip = Some(server.virtual_ip.own.borrow().clone());
+    pb::Progress { version, virtual_ip, applied_index: server.store.status().applied_index }
 }
 
 /// Whether a server responds to a request at all. Every version serves this one from memory, if only to deny it.
-async fn responds(shared: &ServerState, address: &str) -> bool {
-    let Ok(channel) = grpc::with_trust(address, shared.authority.trust(), Some(&shared.own)) else { return false };
+async fn responds(server: &ServerState, address: &str) -> bool {
+    let Ok(channel) = grpc::with_trust(address, server.cluster_ca.trust(), Some(&server.own)) else { return false };
     let mut client = grpc::client(channel);
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.witnesses(pb::NodeNames::default())).await {
         Ok(Ok(_)) => true,
@@ -72,21 +72,21 @@ fn record(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member 
     }
 }
 
-pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, NodeApiError> {
-    let store = &shared.store;
+pub async fn remove(server: &ServerState, name: &str) -> Result<pb::MemberList, NodeApiError> {
+    let store = &server.store;
     store.barrier().await.map_err(failed)?;
     let id = match find(&store.members(), name) {
         Ok(id) => id,
-        Err(_) if was_removed(shared, name).await? => return Ok(list(shared).await),
+        Err(_) if was_removed(server, name).await? => return Ok(list(server).await),
         Err(problem) => return Err(NodeApiError::Rejected(problem)),
     };
 
-    record_removal(shared, id).await;
-    let exit_delay = (id == store.id()).then(|| shared.delay_exit());
+    record_removal(server, id).await;
+    let exit_delay = (id == store.id()).then(|| server.delay_exit());
     store.change_members(MemberChange::Remove(id)).await.map_err(failed)?;
     tracing::info!(server = name, "a server was removed from the cluster");
     if exit_delay.is_none() {
-        return Ok(list(shared).await);
+        return Ok(list(server).await);
     }
     // This server no longer knows the leader, and the others reject its requests.
     let others = store.members().into_iter().filter(|member| member.id != id);
@@ -94,17 +94,17 @@ pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, 
     Ok(pb::MemberList { members: others.map(unknown).collect() })
 }
 
-async fn was_removed(shared: &ServerState, name: &str) -> Result<bool, NodeApiError> {
+async fn was_removed(server: &ServerState, name: &str) -> Result<bool, NodeApiError> {
     let request = RangeRequest { range: KeyRange::key(format!("{REMOVED_KEYS}{name}")), ..Default::default() };
-    Ok(!shared.store.range(request).await.map_err(failed)?.kvs.is_empty())
+    Ok(!server.store.range(request).await.map_err(failed)?.kvs.is_empty())
 }
 
 /// Runs before the removal, because a server that removes itself cannot write afterwards.
-async fn record_removal(shared: &ServerState, id: MemberId) {
-    let member = shared.store.members().into_iter().filter(|member| member.id == id);
+async fn record_removal(server: &ServerState, id: MemberId) {
+    let member = server.store.members().into_iter().filter(|member| member.id == id);
     let names = member.flat_map(|member| [member.name, format!("{id:x}")]);
     let success = names.map(|name| Op::put(format!("{REMOVED_KEYS}{name}"), "")).collect();
-    if let Err(error) = shared.store.txn(Txn { success, ..Txn::default() }).await {
+    if let Err(error) = server.store.txn(Txn { success, ..Txn::default() }).await {
         tracing::warn!("cannot record the removal of member {id:x}: {error}");
     }
 }

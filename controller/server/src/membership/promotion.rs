@@ -19,11 +19,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_AFTER: Duration = Duration::from_secs(30);
 
 /// Completes once this server is a voter. Call it when the API is ready.
-pub async fn run(shared: Arc<ServerState>) -> TaskResult {
-    let store = &shared.store;
+pub async fn run(server: Arc<ServerState>) -> TaskResult {
+    let store = &server.store;
     let started = Instant::now();
     while store.members().iter().any(|member| member.id == store.id() && member.learner) {
-        match promote(&shared).await {
+        match promote(&server).await {
             Ok(()) => tracing::info!("this server is now a voter"),
             Err(error) if started.elapsed() > REPORT_AFTER => {
                 tasks::report_error(&error.context("this server does not count towards the quorum yet"));
@@ -35,25 +35,25 @@ pub async fn run(shared: Arc<ServerState>) -> TaskResult {
     Ok(())
 }
 
-async fn promote(shared: &ServerState) -> anyhow::Result<()> {
-    if shared.options.agent_flags.is_some() {
-        check_node(shared).await?;
+async fn promote(server: &ServerState) -> anyhow::Result<()> {
+    if server.options.agent_flags.is_some() {
+        check_node(server).await?;
     }
-    Ok(shared.store.change_members(MemberChange::Promote(shared.store.id())).await?)
+    Ok(server.store.change_members(MemberChange::Promote(server.store.id())).await?)
 }
 
-async fn check_node(shared: &ServerState) -> anyhow::Result<()> {
-    let name = &shared.options.name;
+async fn check_node(server: &ServerState) -> anyhow::Result<()> {
+    let name = &server.options.name;
     let nodes = kinds::by_resource("", "v1", "nodes").context("nodes are not served")?;
-    let node = shared.client()?.find(&nodes, "", name).await?.context("its agent has not joined")?;
-    ensure!(embedded_agent::is_own(&shared.options, &node)?, "the Node {name} belongs to another machine");
+    let node = server.client()?.find(&nodes, "", name).await?.context("its agent has not joined")?;
+    ensure!(embedded_agent::is_own(&server.options, &node)?, "the Node {name} belongs to another machine");
 
     let conditions = meta::list_at(&node, &["status", "conditions"]);
     let is_ready = conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     ensure!(is_ready, "its node is not Ready; see `kubectl describe node {name}`");
 
     // The condition may be from an earlier run. An agent opens streams only once it has started.
-    let stream = shared.calls.open(name, pb::call::Kind::Http(pb::Http {})).await?;
+    let stream = server.calls.open(name, pb::call::Kind::Http(pb::Http {})).await?;
     stream.cancel_handle.cancel().await;
     Ok(())
 }

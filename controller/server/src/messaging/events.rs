@@ -4,16 +4,16 @@ use crate::ServerState;
 use skiff_json::json;
 
 /// Logs a warning, and records it as an event about this server's node.
-pub async fn warn(shared: &ServerState, reason: &str, message: &str) {
-    warn_about(shared, &shared.options.name, reason, message).await;
+pub async fn warn(server: &ServerState, reason: &str, message: &str) {
+    warn_about(server, &server.options.name, reason, message).await;
 }
 
 /// Like [`warn`], about any node.
-pub async fn warn_about(shared: &ServerState, node: &str, reason: &str, message: &str) {
+pub async fn warn_about(server: &ServerState, node: &str, reason: &str, message: &str) {
     tracing::warn!("{message}");
-    let Ok(client) = shared.client() else { return };
+    let Ok(client) = server.client() else { return };
 
-    let name = &shared.options.name;
+    let name = &server.options.name;
     let now = format!("{:.0}", jiff::Timestamp::now());
     let event = json!({
         "apiVersion": "v1", "kind": "Event",

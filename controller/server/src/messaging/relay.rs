@@ -9,20 +9,20 @@ use skiff_identity::Subject;
 
 /// Posts `body` to `path` on the server `name`, whose audit log records the request under `user`.
 pub(crate) async fn to_server(
-    shared: &ServerState,
+    server: &ServerState,
     name: &str,
     user: &str,
     path: &str,
     body: Body,
 ) -> Result<Response, Status> {
-    let member = shared.store.members().into_iter().find(|member| member.name == name);
+    let member = server.store.members().into_iter().find(|member| member.name == name);
     let member = member.ok_or_else(|| Status::bad_request(format!("the cluster has no server {name:?}")))?;
 
     // A server's own certificate has no permissions in the API. This one exists only for the request.
     let admin = Subject::User { name: user.into(), group: Some("system:masters".into()) };
-    let pair = shared.authority.ca().issue(&admin).map_err(Status::internal_error)?;
+    let pair = server.cluster_ca.ca().issue(&admin).map_err(Status::internal_error)?;
     let config =
-        skiff_client::kubeconfig(&format!("https://{}", member.client_addr), &shared.authority.bundle(), &pair);
+        skiff_client::kubeconfig(&format!("https://{}", member.client_addr), &server.cluster_ca.bundle(), &pair);
     let api = Api::from_text(&config, name.as_ref()).map_err(Status::internal_error)?;
 
     let response = api.upload(path, body).await;

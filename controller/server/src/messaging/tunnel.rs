@@ -30,8 +30,8 @@ pub fn dial(calls: Arc<Calls>) -> Dial {
 }
 
 /// Sends a request to a node's administration API. Both bodies are streamed.
-pub(crate) async fn request(shared: &ServerState, node: &str, request: Request<Body>) -> Result<Response, Status> {
-    let connection = connect(&shared.calls, node, pb::call::Kind::Admin(pb::Http {})).await;
+pub(crate) async fn request(server: &ServerState, node: &str, request: Request<Body>) -> Result<Response, Status> {
+    let connection = connect(&server.calls, node, pb::call::Kind::Admin(pb::Http {})).await;
     let connection =
         connection.map_err(|error| Status::service_unavailable(format!("{error}; check that its agent is running")))?;
     let failed = |error: hyper::Error| {
@@ -51,8 +51,9 @@ async fn connect(calls: &Calls, node: &str, kind: pb::call::Kind) -> Result<Dupl
 }
 
 /// Copies in both directions until one side closes.
-async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream, connection: DuplexStream) {
+async fn relay(CallStream { send, mut receive, cancel_handle }: CallStream, connection: DuplexStream) {
     let (mut read, mut write) = tokio::io::split(connection);
+
     let down = async {
         while let Some(frame) = receive.recv().await {
             if frame.channel != 0 || write.write_all(&frame.data).await.is_err() {
@@ -60,6 +61,7 @@ async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream
             }
         }
     };
+
     let up = async {
         let mut buffer = vec![0; FRAME_BYTES];
         while let Ok(count @ 1..) = read.read(&mut buffer).await {
@@ -69,6 +71,7 @@ async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream
             }
         }
     };
+
     tokio::select! { () = down => {}, () = up => {} }
-    over.cancel().await;
+    cancel_handle.cancel().await;
 }

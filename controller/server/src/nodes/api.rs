@@ -3,14 +3,12 @@
 //! Requests from a node's stream run as `system:node:NAME`, through the same authorization and admission as its HTTPS
 //! requests. Only joining runs as the server, which checks a token before the node exists.
 
-use crate::ServerState;
-use crate::credentials::ca;
-use crate::credentials::kubelet_certificate;
-use crate::images;
-use crate::membership::join_check;
-use crate::membership::members;
+use crate::credentials::{ca, kubelet_certificate};
+use crate::membership::{embedded_agent, join_check, members};
+use crate::messaging::events;
 use crate::nodes::instances::{Instance, NodeInstances};
 use crate::nodes::reports;
+use crate::{ServerState, health, images};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -40,7 +38,7 @@ const WRITES_MAX: usize = 64;
 
 #[derive(Clone)]
 pub struct NodeClients {
-    shared: Arc<ServerState>,
+    server: Arc<ServerState>,
     api: ApiServer,
     rotation: ca::RotationHandler,
     pod_writes: Arc<Semaphore>,
@@ -68,10 +66,10 @@ fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
 }
 
 impl NodeClients {
-    pub fn new(shared: Arc<ServerState>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
+    pub fn new(server: Arc<ServerState>, api: ApiServer, rotation: ca::RotationHandler) -> Self {
         let [pod_writes, event_writes] = [WRITES_MAX; 2].map(|permits| Arc::new(Semaphore::new(permits)));
         let instances = Arc::new(NodeInstances::new(Instant::now()));
-        NodeClients { shared, api, rotation, pod_writes, event_writes, instances }
+        NodeClients { server, api, rotation, pod_writes, event_writes, instances }
     }
 
     /// Returns an API client that acts as the node.
@@ -108,6 +106,7 @@ impl NodeClients {
             if object["status"] == status {
                 return Ok(());
             }
+
             object["status"] = status;
             match client.update_status(kind, &key.namespace, object).await {
                 Err(status) if status.code() == 409 => continue,
@@ -122,32 +121,37 @@ impl NodeClients {
         if request.token.is_empty() {
             return self.renew(request).await;
         }
+
         let token: Token = request.token.parse().map_err(|e| rejected(&e))?;
-        if !*self.shared.is_ready.borrow() {
+        if !*self.server.is_ready.borrow() {
             return Err(NodeApiError::Unavailable("this server is starting".into()));
         }
         self.check_token(&token).await?;
-        let shared = &self.shared;
+
+        let server = &self.server;
         let mut response = pb::JoinAnswer {
-            ca: shared.authority.bundle(),
-            servers: shared.servers(),
-            cluster_cidr: shared.options.cluster_cidr.clone(),
-            service_cidr: shared.options.service_cidr.clone(),
+            ca: server.cluster_ca.bundle(),
+            servers: server.servers(),
+            cluster_cidr: server.options.cluster_cidr.clone(),
+            service_cidr: server.options.service_cidr.clone(),
             ..Default::default()
         };
         match token.role {
             Role::Agent => {
                 self.claim_name(&request).await?;
                 let subject = Subject::Node { name: request.name };
-                response.certificate =
-                    shared.authority.ca().sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e))?;
+                response.certificate = server
+                    .cluster_ca
+                    .ca()
+                    .sign_request(&subject, &request.signing_request)
+                    .map_err(|e| rejected(&e))?;
             }
             Role::Server => {
-                response.ca_key = shared.authority.ca().pair().key.clone();
-                response.token_key = shared.files.token_key().map_err(|e| rejected(&e))?;
-                response.sealing_keys = shared.sealing.ring.keys().text();
-                response.peers = shared.store.members().into_iter().map(|m| m.peer_addr).collect();
-                let described = join_check::describe_cluster(shared, &request.name, &mut response).await;
+                response.ca_key = server.cluster_ca.ca().pair().key.clone();
+                response.token_key = server.files.token_key().map_err(|e| rejected(&e))?;
+                response.sealing_keys = server.key_manager.ring.keys().text();
+                response.peers = server.store.members().into_iter().map(|m| m.peer_addr).collect();
+                let described = join_check::describe_cluster(server, &request.name, &mut response).await;
                 described.map_err(|error| NodeApiError::Unavailable(format!("{error:#}")))?;
             }
         }
@@ -160,28 +164,28 @@ impl NodeClients {
         let rejected = |reason: &dyn std::fmt::Display| NodeApiError::Rejected(reason.to_string());
         let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|e| rejected(&e))?;
         let node = self.registrar().find(&*kind("nodes")?, "", &request.name).await.map_err(failed)?;
-        let named = node.as_ref().and_then(|n| n["metadata"]["annotations"][NODE_KEY_HASH].as_str());
-        if named != Some(hash.as_str()) {
+        let known_hash = node.as_ref().and_then(|n| n["metadata"]["annotations"][NODE_KEY_HASH].as_str());
+        if known_hash != Some(hash.as_str()) {
             return Err(NodeApiError::Rejected(format!(
                 "the cluster has no node {:?} with this key; join it with a token (skiff token create)",
                 request.name
             )));
         }
-        let ca = self.shared.authority.ca();
+
+        let ca = self.server.cluster_ca.ca();
         let sign = |subject: Subject| ca.sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e));
         let mut serving_certificate = String::new();
         if !request.serving_addresses.is_empty() {
-            let is_own = node.is_some_and(|node| {
-                crate::membership::embedded_agent::is_own(&self.shared.options, &node).unwrap_or(false)
-            });
+            let is_own = node.is_some_and(|node| embedded_agent::is_own(&self.server.options, &node).unwrap_or(false));
             serving_certificate =
-                sign(kubelet_certificate::subject(&self.shared, &request.name, is_own, &request.serving_addresses))?;
+                sign(kubelet_certificate::subject(&self.server, &request.name, is_own, &request.serving_addresses))?;
         }
+
         Ok(pb::JoinAnswer {
-            ca: self.shared.authority.bundle(),
+            ca: self.server.cluster_ca.bundle(),
             certificate: sign(Subject::Node { name: request.name.clone() })?,
             serving_certificate,
-            servers: self.shared.servers(),
+            servers: self.server.servers(),
             ..Default::default()
         })
     }
@@ -194,12 +198,15 @@ impl NodeClients {
             let bytes = skiff_types::base64::decode(text).unwrap_or_default();
             String::from_utf8_lossy(&bytes).into_owned()
         };
-        let wrong = || NodeApiError::Rejected("the token is not known here; `skiff token create` creates one".into());
-        let secret = found.ok_or_else(wrong)?;
+
+        let unknown_token =
+            || NodeApiError::Rejected("the token is not known here; `skiff token create` creates one".into());
+        let secret = found.ok_or_else(unknown_token)?;
         let group = format!("system:bootstrappers:skiff:{}", token.role.as_str());
         if !token.has_secret(&decode(&secret, "token-secret")) || decode(&secret, "auth-extra-groups") != group {
-            return Err(wrong());
+            return Err(unknown_token());
         }
+
         match lifetime(&decode(&secret, "expiration"), Timestamp::now()) {
             TokenValidity::Valid => Ok(()),
             TokenValidity::Expired => {
@@ -218,17 +225,20 @@ impl NodeClients {
         let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|e| rejected(&e))?;
         let nodes = kind("nodes")?;
         let taints = skiff_types::taints::parse_all(&request.taints).map_err(|e| rejected(&e))?;
+
         let mut annotations = json!({NODE_KEY_HASH: hash});
         if !taints.is_empty() {
             annotations[JOIN_TAINTS] = request.taints.join(",").into();
         }
         let node = json!({"apiVersion": "v1", "kind": "Node", "spec": {"taints": taints}, "metadata": {
             "name": request.name, "annotations": annotations, "labels": {"kubernetes.io/hostname": request.name}}});
+
         match self.registrar().create(&nodes, "", node).await {
             Ok(_) => return Ok(()),
             Err(status) if status.reason == "AlreadyExists" => {}
             Err(status) => return Err(failed(status)),
         }
+
         let existing = self.registrar().get(&nodes, "", &request.name).await.map_err(failed)?;
         match existing["metadata"]["annotations"][NODE_KEY_HASH].as_str() {
             Some(owner) if owner != hash => Err(NodeApiError::Rejected(format!(
@@ -238,14 +248,15 @@ impl NodeClients {
             Some(_) => Ok(()),
             None => {
                 // An administrator created this Node, and its taints take precedence.
-                let mut all = skiff_types::meta::list_at(&existing, &["spec", "taints"]).to_vec();
+                let mut all_taints = skiff_types::meta::list_at(&existing, &["spec", "taints"]).to_vec();
                 for taint in taints {
-                    if !all.iter().any(|other| other["key"] == taint.key && other["effect"] == taint.effect) {
-                        all.push(json!(taint));
+                    if !all_taints.iter().any(|other| other["key"] == taint.key && other["effect"] == taint.effect) {
+                        all_taints.push(json!(taint));
                     }
                 }
+
                 let version = &existing["metadata"]["resourceVersion"];
-                let patch = json!({"metadata": {"annotations": annotations, "resourceVersion": version}, "spec": {"taints": all}});
+                let patch = json!({"metadata": {"annotations": annotations, "resourceVersion": version}, "spec": {"taints": all_taints}});
                 self.registrar()
                     .patch(&nodes, "", &request.name, "", PatchType::Merge, &patch)
                     .await
@@ -269,19 +280,22 @@ impl NodeClients {
              is a clone of the other",
             claimant.address, holder.address
         );
-        crate::messaging::events::warn_about(&self.shared, node, "DuplicateNode", &message).await;
+        events::warn_about(&self.server, node, "DuplicateNode", &message).await;
         Err(NodeApiError::Duplicate(message))
     }
 
     async fn do_register(self, node: String, object: Vec<u8>) -> Result<(), NodeApiError> {
-        let (nodes, mut wanted) = (kind("nodes")?, parse(&object)?);
+        let nodes = kind("nodes")?;
+        let mut wanted = parse(&object)?;
         let client = self.node(&node);
         let status = wanted["status"].take();
+
         // Joining creates the Node, so a missing Node was removed.
         if client.find(&nodes, "", &node).await.map_err(failed)?.is_none() {
             return Err(NodeApiError::Rejected(skiff_fleet::removed(&node)));
         }
         self.check_instance(&node, &status).await?;
+
         // Null in a merge patch would delete all labels or annotations.
         let mut take_map = |field: &str| Some(wanted["metadata"][field].take()).filter(Value::is_object);
         let metadata: skiff_json::Map = ["labels", "annotations"]
@@ -294,6 +308,7 @@ impl NodeClients {
                 .await
                 .map_err(failed)?;
         }
+
         self.do_node_status(node, status).await
     }
 
@@ -313,7 +328,8 @@ impl NodeClients {
     async fn do_pod_status(self, node: String, report: pb::PodStatus) -> Result<(), NodeApiError> {
         let _permit = self.pod_writes.acquire().await;
         let status = parse(&report.status_json)?;
-        let (key, uid) = (Key::new(&report.namespace, &report.name), report.uid.clone());
+        let key = Key::new(&report.namespace, &report.name);
+        let uid = report.uid.clone();
         let merge = |object: &Value| {
             let same = object["metadata"]["uid"] == uid.as_str() && object["spec"]["nodeName"] == node.as_str();
             same.then(|| reports::pod_status(&status, &object["status"]))
@@ -348,16 +364,19 @@ impl NodeClients {
     /// Removes a volume's finalizer after its node has deleted the data. Nodes may not write volumes, so the report is
     /// validated here.
     async fn do_volume_gone(self, node: String, gone: pb::VolumeGone) -> Result<(), NodeApiError> {
-        let (volumes, client) = (kind("persistentvolumes")?, self.registrar());
+        let volumes = kind("persistentvolumes")?;
+        let client = self.registrar();
         for _ in 0..ATTEMPTS {
             let Some(mut object) = client.find(&volumes, "", &gone.name).await.map_err(failed)? else { return Ok(()) };
             let volume: PersistentVolume = PersistentVolume::decode_exact(object.to_string().as_bytes())
                 .map_err(|e| NodeApiError::Rejected(format!("reading the volume {:?}: {e}", gone.name)))?;
-            let is_its = LocalVolume::of(&volume).is_some_and(|local| local.node == node) && should_reclaim(&volume);
-            if !is_its || volume.metadata.uid.as_ref() != Some(&gone.uid) {
+            let is_reclaimable =
+                LocalVolume::of(&volume).is_some_and(|local| local.node == node) && should_reclaim(&volume);
+            if !is_reclaimable || volume.metadata.uid.as_ref() != Some(&gone.uid) {
                 return Ok(());
             }
-            let others = volume.metadata.finalizers.into_iter().flatten().filter(|one| one != FINALIZER);
+
+            let others = volume.metadata.finalizers.into_iter().flatten().filter(|finalizer| finalizer != FINALIZER);
             object["metadata"]["finalizers"] = others.collect();
             match client.update(&volumes, "", object).await {
                 Err(status) if status.code() == 409 => continue,
@@ -426,66 +445,66 @@ impl NodeApi for NodeClients {
         self.instances.record(node, instance, Instant::now());
     }
     fn join(&self, request: pb::JoinRequest) -> ApiFuture<pb::JoinAnswer> {
-        self.run(|u| u.do_join(request))
+        self.run(|clients| clients.do_join(request))
     }
     fn register(&self, node: String, object: Vec<u8>) -> ApiFuture<()> {
-        self.run(|u| u.do_register(node, object))
+        self.run(|clients| clients.do_register(node, object))
     }
     fn node_status(&self, node: String, status: Vec<u8>) -> ApiFuture<()> {
-        self.run(|u| async move {
+        self.run(|clients| async move {
             let status = parse(&status)?;
-            u.check_instance(&node, &status).await?;
-            u.do_node_status(node, status).await
+            clients.check_instance(&node, &status).await?;
+            clients.do_node_status(node, status).await
         })
     }
     fn pod_status(&self, node: String, status: pb::PodStatus) -> ApiFuture<()> {
-        self.run(|u| u.do_pod_status(node, status))
+        self.run(|clients| clients.do_pod_status(node, status))
     }
     fn pod_gone(&self, node: String, pod: pb::PodGone) -> ApiFuture<()> {
-        self.run(|u| u.do_pod_gone(node, pod))
+        self.run(|clients| clients.do_pod_gone(node, pod))
     }
     fn volume_gone(&self, node: String, volume: pb::VolumeGone) -> ApiFuture<()> {
-        self.run(|u| u.do_volume_gone(node, volume))
+        self.run(|clients| clients.do_volume_gone(node, volume))
     }
     fn event(&self, node: String, event: pb::Event) -> ApiFuture<()> {
-        self.run(|u| u.do_event(node, event))
+        self.run(|clients| clients.do_event(node, event))
     }
     fn token(&self, node: String, request: pb::TokenRequest) -> ApiFuture<(String, i64)> {
-        self.run(|u| u.do_token(node, request))
+        self.run(|clients| clients.do_token(node, request))
     }
     fn image(&self, request: pb::ImageRequest) -> ApiFuture<tokio::sync::mpsc::Receiver<pb::ImageChunk>> {
-        self.run(|u| async move { images::send(&u.shared, request).await })
+        self.run(|clients| async move { images::send(&clients.server, request).await })
     }
     fn put_image(&self, chunks: tokio::sync::mpsc::Receiver<pb::ImageChunk>) -> ApiFuture<Vec<pb::ImageRecord>> {
-        self.run(|u| async move { images::import(&u.shared, chunks).await })
+        self.run(|clients| async move { images::import(&clients.server, chunks).await })
     }
     fn images(&self, request: pb::ImageRequest) -> ApiFuture<Vec<pb::ImageRecord>> {
-        self.run(|u| async move { images::list(&u.shared, request).await })
+        self.run(|clients| async move { images::list(&clients.server, request).await })
     }
     fn pull_image(
         &self,
         request: pb::PullRequest,
         progress: tokio::sync::watch::Sender<pb::PullProgress>,
     ) -> ApiFuture<pb::ImageRecord> {
-        self.run(|u| async move { images::pull(&u.shared, request, progress).await })
+        self.run(|clients| async move { images::pull(&clients.server, request, progress).await })
     }
     fn remove_image(&self, reference: String) -> ApiFuture<pb::ImageRecord> {
-        self.run(|u| async move { images::remove(&u.shared, &reference).await })
+        self.run(|clients| async move { images::remove(&clients.server, &reference).await })
     }
     fn members(&self) -> ApiFuture<pb::MemberList> {
-        self.run(|u| async move { Ok(members::list(&u.shared).await) })
+        self.run(|clients| async move { Ok(members::list(&clients.server).await) })
     }
     fn progress(&self) -> pb::Progress {
-        members::progress(&self.shared)
+        members::progress(&self.server)
     }
     fn health(&self) -> skiff_health::observed::ServerHealth {
-        crate::health::own::health(&self.shared)
+        health::own::health(&self.server)
     }
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation> {
-        self.run(|u| async move { u.rotation.handle(&step, &u.shared.authority).await })
+        self.run(|clients| async move { clients.rotation.handle(&step, &clients.server.cluster_ca).await })
     }
     fn remove_member(&self, name: String) -> ApiFuture<pb::MemberList> {
-        self.run(|u| async move { members::remove(&u.shared, &name).await })
+        self.run(|clients| async move { members::remove(&clients.server, &name).await })
     }
 }
 

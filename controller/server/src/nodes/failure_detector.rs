@@ -111,9 +111,9 @@ impl Silence {
 
 impl NodeMonitor {
     /// Starts all timeouts at `now`, because an earlier leader may have renewed the nodes' fencing leases until then.
-    pub fn begin(beats: &Heartbeats, timeouts: NodeTimeouts, now: Instant) -> NodeMonitor {
+    pub fn begin(heartbeats: &Heartbeats, timeouts: NodeTimeouts, now: Instant) -> NodeMonitor {
         if !bug!("new_leader_counts_old_silence") {
-            beats.reset_baseline(now);
+            heartbeats.reset_baseline(now);
         }
         NodeMonitor { timeouts, last: now, delays: VecDeque::new(), histories: HashMap::new() }
     }
@@ -122,14 +122,14 @@ impl NodeMonitor {
     /// time.
     pub fn next(
         &mut self,
-        beats: &Heartbeats,
+        heartbeats: &Heartbeats,
         nodes: &[MonitoredNode<'_>],
         old: &Liveness,
         (now, at): (Instant, Timestamp),
     ) -> Liveness {
         let period = now.duration_since(std::mem::replace(&mut self.last, now));
         if period > PAUSE {
-            beats.reset_baseline(now);
+            heartbeats.reset_baseline(now);
         }
         self.delays.push_front(period.saturating_sub(DETECT_INTERVAL).min(PAUSE));
         self.delays.truncate(DELAY_WINDOW);
@@ -144,7 +144,7 @@ impl NodeMonitor {
         let is_partitioned = old.is_partitioned();
         let mut observed = Vec::with_capacity(nodes.len());
         for &MonitoredNode { name, timeout, is_joining } in nodes {
-            let since_heartbeat = beats.silence(name, now).unwrap_or(Duration::MAX);
+            let since_heartbeat = heartbeats.silence(name, now).unwrap_or(Duration::MAX);
             let was_silent = silent.contains(name);
             let was_suspected = was_silent && old.lost_since(name).is_some() && !is_partitioned;
             let (key, history) = histories.remove_entry(name).unwrap_or_else(|| (name.to_owned(), History::default()));
@@ -155,7 +155,7 @@ impl NodeMonitor {
             let is_awaited =
                 is_joining && since_heartbeat == Duration::MAX && history.silent_for < self.timeouts.grace_period;
             let evaluated_at = if was_silent { now } else { read_until };
-            let status = if is_awaited { HeartbeatStatus::Live } else { beats.evaluate(name, evaluated_at) };
+            let status = if is_awaited { HeartbeatStatus::Live } else { heartbeats.evaluate(name, evaluated_at) };
 
             let state = match status {
                 HeartbeatStatus::Live if since_heartbeat <= TIMEOUT_MIN => NodeLiveness::Live,
@@ -165,7 +165,7 @@ impl NodeMonitor {
                     let configured = timeout.unwrap_or(self.timeouts.suspicion);
                     let timeouts =
                         NodeTimeouts { suspicion: configured.max(history.earned_timeout(now)), ..self.timeouts };
-                    let reached_at = beats.probes.reached_at(name);
+                    let reached_at = heartbeats.probes.reached_at(name);
                     let silence = Silence {
                         length: history.silent_for,
                         responds_to_peers: reached_at.is_some_and(|reached| read_until < reached + PROBE_VALID),

@@ -8,27 +8,27 @@ use skiff_view::Key;
 use std::sync::Arc;
 
 /// Returns the renewal callback for the fleet ([`skiff_fleet::RenewLease`]).
-pub fn lease_renewer(shared: &Arc<ServerState>) -> skiff_fleet::RenewLease {
-    let shared = shared.clone();
-    Arc::new(move |node| Box::pin(renew_lease(shared.clone(), node)) as BoxFuture<_>)
+pub fn lease_renewer(server: &Arc<ServerState>) -> skiff_fleet::RenewLease {
+    let server = server.clone();
+    Arc::new(move |node| Box::pin(renew_lease(server.clone(), node)) as BoxFuture<_>)
 }
 
-async fn renew_lease(shared: Arc<ServerState>, node: String) -> Option<u64> {
-    let leadership = shared.store.leadership();
+async fn renew_lease(server: Arc<ServerState>, node: String) -> Option<u64> {
+    let leadership = server.store.leadership();
     let leads_in = || Some(leadership.borrow()).filter(|now| now.is_leader()).map(|now| now.term);
     let term = leads_in()?;
     // A quorum confirms leadership. Any newer leader started after this heartbeat arrived and waits a full lease.
-    shared.store.barrier().await.ok()?;
+    server.store.barrier().await.ok()?;
     if leads_in() != Some(term) {
         return None;
     }
-    let view = shared.view.read();
+    let view = server.view.read();
     let object = view.nodes.get(&Key::new("", node.as_str()))?;
     if skiff_reconcile::has_orphaned_pods(&view, object) {
         return None;
     }
 
-    let revision = shared.renewals.renew(&node, term, is_lease_withheld(object), view.revision)?;
+    let revision = server.renewals.renew(&node, term, is_lease_withheld(object), view.revision)?;
 
     // An earlier leader's mark says that storage extends no lease of this node, which a renewal would make untrue.
     (view.revision >= revision && !is_lease_revoked(object)).then_some(revision)

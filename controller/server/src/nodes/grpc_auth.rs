@@ -3,8 +3,7 @@
 //! Every call except `Join` needs the certificate of a node, an administrator or a server; a node's name is attached to
 //! the request. `Join` is unauthenticated, so its message size, concurrency and duration are limited.
 
-use crate::credentials::cert_check;
-use crate::credentials::holder;
+use crate::credentials::{cert_check, holder};
 use crate::nodes::join_limiter::JoinLimiter;
 use axum::body::Body;
 use http::{Request, Response};
@@ -32,21 +31,26 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let joins = JoinLimiter::default();
+
     Arc::new(move |mut request| {
         let certificate = request.extensions().get::<Option<PeerCertificate>>().cloned().flatten();
         let certificate = certificate.or_else(|| request.extensions().get::<PeerCertificate>().cloned());
-        let standing = certificate.as_ref().map_or(Ok(()), |c| cert_check::check(&view, &members, &trust, &c.der));
+        let validity = certificate.as_ref().map_or(Ok(()), |c| cert_check::check(&view, &members, &trust, &c.der));
         let is_known = certificate.is_some_and(|c| attach_identity(&mut request, &c.der));
+
         let from = request.extensions().get::<PeerSource>();
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |source| source.network);
-        let (mut anonymous, mut known, joins) = (anonymous.clone(), known.clone(), joins.clone());
+        let mut anonymous = anonymous.clone();
+        let mut known = known.clone();
+        let joins = joins.clone();
         Box::pin(async move {
             // A removed node may rejoin under the same limits as any other caller.
             if request.uri().path() == JOIN {
                 let call = async { anonymous.call(request).await.map(|response| response.map(Body::new)) };
                 return joins.bounded(from, call).await;
             }
-            if let Err(reason) = standing {
+
+            if let Err(reason) = validity {
                 return unauthenticated(&reason);
             }
             if !is_known {

@@ -45,6 +45,7 @@ impl JoinLimiter {
         let Some(_permit) = self.0.try_acquire(from) else {
             return tonic::Status::resource_exhausted("too many concurrent join requests; try again").into_http();
         };
+
         match tokio::time::timeout(time, call).await {
             Ok(Ok(response)) => response,
             Ok(Err(never)) => match never {},

@@ -15,12 +15,12 @@ use std::time::Instant;
 const TICKS_PER_PROBE: u64 = 2;
 
 pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> TaskResult {
-    let beats = &server.heartbeats;
+    let heartbeats = &server.heartbeats;
     let timeouts = NodeTimeouts {
         suspicion: server.options.node_suspicion_timeout,
         grace_period: server.options.node_monitor_grace_period,
     };
-    let mut monitor = NodeMonitor::begin(beats, timeouts, Instant::now());
+    let mut monitor = NodeMonitor::begin(heartbeats, timeouts, Instant::now());
     let mut period = tokio::time::interval(DETECT_INTERVAL);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
@@ -29,10 +29,10 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         let view = leading.view.read();
         let old = liveness.borrow().clone();
         let now = Instant::now();
-        let new = monitor.next(beats, &monitored_nodes(&view, beats, now), &old, (now, Timestamp::now()));
+        let new = monitor.next(heartbeats, &monitored_nodes(&view, heartbeats, now), &old, (now, Timestamp::now()));
 
         if tick.is_multiple_of(TICKS_PER_PROBE) {
-            request_probes(beats, &new);
+            request_probes(heartbeats, &new);
         }
         if new == *old {
             continue;
@@ -59,10 +59,10 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
     Ok(())
 }
 
-fn monitored_nodes<'v>(view: &'v View, beats: &Heartbeats, now: Instant) -> Vec<MonitoredNode<'v>> {
+fn monitored_nodes<'v>(view: &'v View, heartbeats: &Heartbeats, now: Instant) -> Vec<MonitoredNode<'v>> {
     let nodes = view.nodes.iter().map(|(Key { name, .. }, node)| {
         // Only a silent node's object matters, and reading thousands at each tick is costly.
-        if beats.silence(name, now).is_some_and(|silence| silence < suspicion::TIMEOUT_MIN) {
+        if heartbeats.silence(name, now).is_some_and(|silence| silence < suspicion::TIMEOUT_MIN) {
             return MonitoredNode { name, ..Default::default() };
         }
 
@@ -77,13 +77,13 @@ fn monitored_nodes<'v>(view: &'v View, beats: &Heartbeats, now: Instant) -> Vec<
 }
 
 /// Starts probing a node at its first missed heartbeat, so that the results arrive before its timeout.
-fn request_probes(beats: &Heartbeats, liveness: &Liveness) {
+fn request_probes(heartbeats: &Heartbeats, liveness: &Liveness) {
     let now = Instant::now();
-    let overdue_after = beats.interval() * 3 / 2;
-    let is_overdue = |node: &str| beats.silence(node, now).is_none_or(|silence| silence > overdue_after);
+    let overdue_after = heartbeats.interval() * 3 / 2;
+    let is_overdue = |node: &str| heartbeats.silence(node, now).is_none_or(|silence| silence > overdue_after);
 
     let targets = liveness.0.keys().filter(|node| is_overdue(node) && liveness.lost_since(node).is_none());
-    beats.probes.request(targets.cloned().collect(), |node| !is_overdue(node));
+    heartbeats.probes.request(targets.cloned().collect(), |node| !is_overdue(node));
 }
 
 /// Logs each stage of a node's silence, and its return.

@@ -26,7 +26,8 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
     keep_transition_times(&before["conditions"], &mut merged["conditions"]);
 
     // Only the leader ends a node's suspicion.
-    let suspicion = before["conditions"].as_array().into_iter().flatten().find(|one| one["type"] == SUSPECTED);
+    let suspicion =
+        before["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == SUSPECTED);
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.retain(|condition| condition["type"] != SUSPECTED);
         conditions.splice(..0, suspicion.cloned());
@@ -40,20 +41,23 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
     let mut merged = reported.clone();
     let is_node_owned = |condition: &Value| {
         let mut from_node = reported["conditions"].as_array().into_iter().flatten();
-        from_node.any(|one| one["type"] == condition["type"])
+        from_node.any(|sent| sent["type"] == condition["type"])
             || NODE_OWNED_CONDITIONS.iter().any(|kind| condition["type"] == *kind)
     };
+
     let others = before["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
         // The report ends the pod's suspicion, even if an older agent echoes the condition.
         conditions.retain(|condition| condition["type"] != SUSPECTED);
     }
+
     for field in ["qosClass", "startTime", "resourceClaimStatuses"] {
         if merged[field].is_null() && !before[field].is_null() {
             merged[field] = before[field].clone();
         }
     }
+
     if let Some(fields) = merged.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
@@ -66,10 +70,12 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
         let reported_at = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0);
         skiff_types::meta::format_time(reported_at.unwrap_or(now))
     };
+
     let about_node = event.pod.is_empty();
     let (about, namespace) =
         if about_node { (node, "default") } else { (event.pod.as_str(), event.namespace.as_str()) };
     let name = Some(event.name.clone()).filter(|name| !name.is_empty());
+
     let mut involved = json!({
         "kind": if about_node { "Node" } else { "Pod" }, "name": about, "uid": event.uid, "apiVersion": "v1",
         "namespace": if about_node { "" } else { event.namespace.as_str() },
@@ -77,6 +83,7 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     if !event.field_path.is_empty() {
         involved["fieldPath"] = event.field_path.as_str().into();
     }
+
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {

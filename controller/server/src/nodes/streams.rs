@@ -30,7 +30,8 @@ impl AgentConnector {
 
 impl NodeConnector for AgentConnector {
     fn open(&self, node: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
-        let (calls, node) = (self.calls.clone(), node.to_owned());
+        let calls = self.calls.clone();
+        let node = node.to_owned();
         Box::pin(async move {
             let drains = matches!(
                 request,
@@ -39,6 +40,7 @@ impl NodeConnector for AgentConnector {
             let stream = calls.open(&node, call(request)).await;
             let stream =
                 stream.map_err(|e| Status::service_unavailable(format!("{e}; check that its agent is running")))?;
+
             let (ours, theirs) = NodeStream::pair();
             tokio::spawn(relay(stream, theirs, drains));
             Ok(ours)
@@ -52,8 +54,9 @@ impl NodeConnector for AgentConnector {
 /// With `drains`, the client's remaining input is delivered first, followed by frames that close stdin and stdout.
 /// Older agents ignore the second.
 async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
-    let CallStream { send: to_node, receive: mut from_node, cancel_handle: over } = stream;
+    let CallStream { send: to_node, receive: mut from_node, cancel_handle } = stream;
     let NodeStream { send: to_client, receive: mut from_client } = client;
+
     let down = async {
         while let Some(frame) = from_node.recv().await {
             let frame = Frame { channel: frame.channel as u8, data: frame.data };
@@ -63,6 +66,7 @@ async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
         }
         true
     };
+
     let up = async {
         while let Some(frame) = from_client.recv().await {
             let frame = pb::Frame { id: String::new(), channel: frame.channel.into(), data: frame.data };
@@ -79,6 +83,7 @@ async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
         // The client has stopped sending but may still be reading.
         std::future::pending::<()>().await;
     };
+
     let gone = async {
         to_client.closed().await;
         if drains {
@@ -88,29 +93,31 @@ async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
             }
         }
     };
+
     let ended = tokio::select! {
         ended = down => ended,
         () = up => false,
         () = gone => false,
     };
     if !ended {
-        over.cancel().await;
+        cancel_handle.cancel().await;
     }
 }
 
 fn call(request: NodeRequest) -> pb::call::Kind {
     use pb::call::Kind;
-    let exec = |t: Target, command, tty, (stdin, stdout, stderr)| pb::Exec {
-        namespace: t.namespace,
-        pod: t.pod,
-        uid: t.uid,
-        container: t.container,
+    let exec = |target: Target, command, tty, (stdin, stdout, stderr)| pb::Exec {
+        namespace: target.namespace,
+        pod: target.pod,
+        uid: target.uid,
+        container: target.container,
         command,
         stdin,
         stdout,
         stderr,
         tty,
     };
+
     match request {
         NodeRequest::Logs { target, options } => Kind::Logs(pb::Logs {
             namespace: target.namespace,

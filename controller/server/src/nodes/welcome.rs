@@ -9,15 +9,15 @@ use std::time::Duration;
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-fn now(shared: &ServerState) -> Welcome {
+fn now(server: &ServerState) -> Welcome {
     Welcome {
-        service_cidr: shared.options.service_cidr.clone(),
-        cluster_cidr: shared.options.cluster_cidr.clone(),
-        cluster_dns: shared.cluster_dns().to_string(),
+        service_cidr: server.options.service_cidr.clone(),
+        cluster_cidr: server.options.cluster_cidr.clone(),
+        cluster_dns: server.cluster_dns().to_string(),
         cluster_domain: "cluster.local".into(),
-        servers: shared.servers(),
-        ca: shared.authority.bundle(),
-        issuer: shared.authority.ca().hash().unwrap_or_default(),
+        servers: server.servers(),
+        ca: server.cluster_ca.bundle(),
+        issuer: server.cluster_ca.ca().hash().unwrap_or_default(),
     }
 }
 

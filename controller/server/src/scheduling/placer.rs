@@ -74,6 +74,7 @@ impl Placer {
         if self.leading.view.read().revision < self.leading.from_revision {
             return Vec::new();
         }
+
         let pending = std::mem::take(&mut self.pending);
         if pending.everything {
             self.scheduler.reset(&self.leading.view.read());
@@ -81,12 +82,14 @@ impl Placer {
             let view = self.leading.view.read();
             pending.changes.iter().for_each(|changes| self.scheduler.update(&view, changes));
         }
+
         let outside = self.leading.api.outside();
         let begun = Instant::now();
         let decisions = self.scheduler.place(elapsed, limit, &mut || outside.random());
         // Pods are placed in batches, so each counts with the mean.
         let mean = begun.elapsed().div_f64(decisions.len().max(1) as f64);
         decisions.iter().for_each(|_| ALGORITHM.observe(&[], mean));
+
         self.releasing.retain(|(_, writes)| writes.strong_count() > 0);
         decisions.into_iter().filter_map(|decision| self.placement(decision, elapsed)).collect()
     }
@@ -164,8 +167,10 @@ impl Placement {
         | Decision::Preempt { pod, uid, .. }
         | Decision::Unschedulable { pod, uid, .. }
         | Decision::Failed { pod, uid, .. }) = &decision;
-        let (pod, uid) = (pod.clone(), uid.clone());
-        let (begun, created) = (Instant::now(), leading.view.read().pods.get(&pod).and_then(|pod| pod.created));
+        let pod = pod.clone();
+        let uid = uid.clone();
+        let begun = Instant::now();
+        let created = leading.view.read().pods.get(&pod).and_then(|pod| pod.created);
         let writing = write(&leading, &client, &decision, &claims).instrument(tracing::debug_span!("schedule", %pod));
         let done = supervise::catch_panic_async("scheduler", &pod, writing).await;
         if let Ok(written) = &done {
@@ -233,17 +238,20 @@ async fn preempt(
     node: &str,
 ) -> Result<(), Status> {
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
+
     let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
         "message": "default-scheduler: preempting to accommodate a higher priority pod",
         "lastTransitionTime": skiff_types::meta::format_time(leading.api.outside().now())});
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
     let patched = client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await;
+
     let options = DeleteOptions { uid: Some(uid.to_owned()), ..DeleteOptions::default() };
-    let ended = match patched {
+    let deleted = match patched {
         Ok(_) => client.delete(&pods, &pod.namespace, &pod.name, &options).await,
-        refused => refused,
+        rejected => rejected,
     };
-    match ended {
+
+    match deleted {
         Err(status) if matches!(status.reason.as_str(), "NotFound" | "Conflict") => Ok(()),
         Err(status) => Err(status),
         Ok(_) => {
@@ -259,20 +267,22 @@ async fn write_claims(client: &Client, (pod, uid): (&Key, &str), claims: &[Claim
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
     let kind = kinds::by_resource("resource.k8s.io", "v1", "resourceclaims")
         .ok_or_else(|| Status::internal_error("no claims"))?;
+
     // A binding whose response was lost may still have been written.
-    if !skiff_types::meta::str_at(&client.get(&pods, &pod.namespace, &pod.name).await?, &["spec", "nodeName"])
-        .is_empty()
-    {
+    let stored = client.get(&pods, &pod.namespace, &pod.name).await?;
+    if !skiff_types::meta::str_at(&stored, &["spec", "nodeName"]).is_empty() {
         return Ok(());
     }
+
     for write in claims {
         let Key { namespace, name } = &*write.claim.key;
         for attempt in 1.. {
-            let now = client.get(&kind, namespace, name).await?;
-            let Some((below, patch)) = write.patch(&now, &pod.name, uid).map_err(Status::internal_error)? else {
+            let claim = client.get(&kind, namespace, name).await?;
+            let Some((subresource, patch)) = write.patch(&claim, &pod.name, uid).map_err(Status::internal_error)?
+            else {
                 break;
             };
-            match client.patch(&kind, namespace, name, below, PatchType::Merge, &patch).await {
+            match client.patch(&kind, namespace, name, subresource, PatchType::Merge, &patch).await {
                 Err(status) if status.reason == "Conflict" && attempt < CLAIM_ATTEMPTS => {}
                 Err(status) => return Err(status),
                 Ok(_) => break,

@@ -4,6 +4,7 @@ use super::decide::{self, Record};
 use super::in_use;
 use super::local::LocalCopy;
 use crate::config::flags::{SETTINGS, VIRTUAL_IP, Values};
+use crate::messaging::events;
 use crate::{ServerState, virtual_ip};
 use anyhow::Context as _;
 use axum::response::{IntoResponse as _, Response};
@@ -29,35 +30,35 @@ impl std::fmt::Display for Rejected {
 }
 
 /// Reads the local replica, without the flags of removed servers.
-async fn read(shared: &ServerState) -> anyhow::Result<(Record, Revision)> {
+async fn read(server: &ServerState) -> anyhow::Result<(Record, Revision)> {
     let request = RangeRequest { range: KeyRange::key(KEY), serializable: true, ..Default::default() };
-    let Some(stored) = shared.store.range(request).await?.kvs.pop() else { return Ok(Default::default()) };
+    let Some(stored) = server.store.range(request).await?.kvs.pop() else { return Ok(Default::default()) };
     let mut record: Record = skiff_json::from_slice(&stored.value).context("decoding the cluster's settings")?;
 
-    let members: Vec<_> = shared.store.members().iter().map(|member| format!("{:x}", member.id)).collect();
+    let members: Vec<_> = server.store.members().iter().map(|member| format!("{:x}", member.id)).collect();
     for entry in record.values_mut() {
         entry.given.retain(|member, _| members.contains(member));
     }
     Ok((record, stored.mod_revision))
 }
 
-async fn synchronize(shared: &ServerState) -> anyhow::Result<LocalCopy> {
-    let flags = &shared.options.settings.flags;
-    let before = LocalCopy::read(&shared.options.data_dir)?;
+async fn synchronize(server: &ServerState) -> anyhow::Result<LocalCopy> {
+    let flags = &server.options.settings.flags;
+    let before = LocalCopy::read(&server.options.data_dir)?;
     let mut copy = before.clone().unwrap_or_default();
-    copy.member = format!("{:x}", shared.store.id());
+    copy.member = format!("{:x}", server.store.id());
 
     let record = loop {
-        shared.store.barrier().await?;
-        let (stored, revision) = read(shared).await?;
+        server.store.barrier().await?;
+        let (stored, revision) = read(server).await?;
         let mut merged = decide::merge(&stored, &copy.member, &copy.given, flags);
-        check_changes(shared, before.as_ref(), &stored, &mut merged).await?;
+        check_changes(server, before.as_ref(), &stored, &mut merged).await?;
         if merged == stored {
             break merged;
         }
 
         let put = Txn::of(Op::put(KEY, skiff_json::to_vec(&merged)?));
-        if shared.store.txn(Txn { compare: vec![Compare::mod_revision(KEY, revision)], ..put }).await?.succeeded {
+        if server.store.txn(Txn { compare: vec![Compare::mod_revision(KEY, revision)], ..put }).await?.succeeded {
             tracing::info!("stored this server's cluster-wide flags");
             break merged;
         }
@@ -66,9 +67,9 @@ async fn synchronize(shared: &ServerState) -> anyhow::Result<LocalCopy> {
     // Ranges that were adopted from an older server are not in the store until that server is upgraded.
     copy.record.extend(record);
     copy.given.clone_from(&flags.given);
-    virtual_ip::setting::apply(shared, copy.virtual_ip())?;
+    virtual_ip::setting::apply(server, copy.virtual_ip())?;
     if before.as_ref() != Some(&copy) {
-        copy.write(&shared.files)?;
+        copy.write(&server.files)?;
     }
     Ok(copy)
 }
@@ -76,14 +77,14 @@ async fn synchronize(shared: &ServerState) -> anyhow::Result<LocalCopy> {
 /// Rejects a changed flag that does not fit the cluster. One that the server already had is only left out of `merged`,
 /// because the server must keep starting.
 async fn check_changes(
-    shared: &ServerState,
+    server: &ServerState,
     before: Option<&LocalCopy>,
     stored: &Record,
     merged: &mut Record,
 ) -> anyhow::Result<()> {
-    let flags = &shared.options.settings.flags;
-    let client = shared.client()?;
-    let is_learner = shared.store.members().iter().any(|member| member.id == shared.store.id() && member.learner);
+    let flags = &server.options.settings.flags;
+    let client = server.client()?;
+    let is_learner = server.store.members().iter().any(|member| member.id == server.store.id() && member.learner);
 
     for setting in SETTINGS {
         let old = stored.get(setting.flag);
@@ -108,7 +109,7 @@ async fn check_changes(
             && flags.given.contains_key(VIRTUAL_IP)
             && !flags.is_same(setting, known.unwrap_or_default(), &new.values)
         {
-            let checked = virtual_ip::setting::check_new(&shared.options, Some(shared), new.values.concat().parse()?);
+            let checked = virtual_ip::setting::check_new(&server.options, Some(server), new.values.concat().parse()?);
             checked.await.map_err(|error| anyhow::anyhow!(Rejected(error.to_string())))?;
         }
 
@@ -131,9 +132,9 @@ async fn check_changes(
 }
 
 /// Synchronizes a starting server. Returns false if it must restart, because the settings changed while it was down.
-pub async fn confirm(shared: &ServerState) -> anyhow::Result<bool> {
-    let settings = &shared.options.settings;
-    match synchronize(shared).await {
+pub async fn confirm(server: &ServerState) -> anyhow::Result<bool> {
+    let settings = &server.options.settings;
+    match synchronize(server).await {
         Ok(copy) => Ok(decide::agree(&copy.effective(&settings.flags), &settings.running, &settings.flags)),
         Err(error) if error.is::<Rejected>() => Err(error),
         // A full disk must not keep the server from starting.
@@ -145,50 +146,50 @@ pub async fn confirm(shared: &ServerState) -> anyhow::Result<bool> {
 }
 
 /// Keeps the local copy current and reports differences, for the life of the process.
-pub async fn follow(shared: Arc<ServerState>) -> TaskResult {
+pub async fn follow(server: Arc<ServerState>) -> TaskResult {
     let mut seen = None;
     loop {
-        refresh(&shared, &mut seen).await.context("synchronizing the cluster's settings")?;
+        refresh(&server, &mut seen).await.context("synchronizing the cluster's settings")?;
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
     }
 }
 
-async fn refresh(shared: &ServerState, seen: &mut Option<Record>) -> anyhow::Result<()> {
-    let stored = Some(read(shared).await?.0);
+async fn refresh(server: &ServerState, seen: &mut Option<Record>) -> anyhow::Result<()> {
+    let stored = Some(read(server).await?.0);
     if *seen == stored {
         return Ok(());
     }
 
-    let settings = &shared.options.settings;
-    let copy = synchronize(shared).await?;
+    let settings = &server.options.settings;
+    let copy = synchronize(server).await?;
     let differences = decide::differences(&copy.record, &settings.running, &settings.flags);
     for difference in &differences {
-        crate::messaging::events::warn(shared, "ServerSettingsDiffer", difference).await;
+        events::warn(server, "ServerSettingsDiffer", difference).await;
     }
-    shared.health_inputs.own.settings.send_replace(differences);
+    server.health_inputs.own.settings.send_replace(differences);
     *seen = stored;
     Ok(())
 }
 
-async fn current(shared: &ServerState) -> anyhow::Result<Record> {
-    let mut record = LocalCopy::read(&shared.options.data_dir)?.unwrap_or_default().record;
-    record.extend(read(shared).await?.0);
+async fn current(server: &ServerState) -> anyhow::Result<Record> {
+    let mut record = LocalCopy::read(&server.options.data_dir)?.unwrap_or_default().record;
+    record.extend(read(server).await?.0);
     Ok(record)
 }
 
 /// Returns the settings that a joining server adopts.
-pub async fn offer(shared: &ServerState) -> anyhow::Result<Values> {
-    Ok(decide::cluster_values(&current(shared).await?, &shared.options.settings.flags))
+pub async fn offer(server: &ServerState) -> anyhow::Result<Values> {
+    Ok(decide::cluster_values(&current(server).await?, &server.options.settings.flags))
 }
 
 /// Serves `/skiff/admin/settings`: the cluster's values, and where this server differs from them.
-pub async fn handle(shared: &ServerState) -> Result<Response, Status> {
-    if !*shared.is_ready.borrow() {
+pub async fn handle(server: &ServerState) -> Result<Response, Status> {
+    if !*server.is_ready.borrow() {
         return Err(Status::service_unavailable("this server is starting; try again"));
     }
 
-    let settings = &shared.options.settings;
-    let record = current(shared).await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
+    let settings = &server.options.settings;
+    let record = current(server).await.map_err(|error| Status::service_unavailable(format!("{error:#}")))?;
     let mut values = settings.flags.defaults.clone();
     values.extend(decide::cluster_values(&record, &settings.flags).into_iter().filter(|(_, list)| !list.is_empty()));
     let problems = decide::differences(&record, &settings.running, &settings.flags);

@@ -8,7 +8,7 @@ use crate::nodes::api::NodeClients;
 use crate::nodes::streams::AgentConnector;
 use crate::nodes::{fencing, grpc_auth, welcome};
 use crate::scheduling::placer;
-use crate::{ServerState, admin, backup, encryption, images, timeline, virtual_ip};
+use crate::{ServerState, acme, admin, backup, encryption, health, images, logs, storage, timeline, virtual_ip};
 use skiff_apiserver::{
     ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, HeartbeatSource, Plugins, SkiffPaths,
     TokenSigner, UsageSource,
@@ -31,9 +31,9 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
     let extra_services = vec![
         images::registry(tasks),
         admin::service(server),
-        crate::health::service(server),
+        health::service(server),
         timeline::service(server),
-        crate::logs::service(server),
+        logs::service(server),
         virtual_ip::api::service(server),
     ];
     let plugins = Plugins {
@@ -47,7 +47,7 @@ pub(super) fn build(tasks: &Tasks<Arc<ServerState>>) -> anyhow::Result<ApiServer
     let api = ApiServer::with_plugins(config, plugins, server.objects.clone(), nodes)?;
 
     let fleet = fleet_service(server, &api);
-    let grpc = grpc_auth::grpc_service(fleet, server.store.clone(), server.authority.trust().clone());
+    let grpc = grpc_auth::grpc_service(fleet, server.store.clone(), server.cluster_ca.trust().clone());
     Ok(api.with_grpc(cluster_id::wrap(grpc, server.store.clone())?))
 }
 
@@ -58,7 +58,7 @@ pub(super) fn listen(
     listener: std::net::TcpListener,
     stop: CancellationToken,
 ) -> anyhow::Result<Tasks> {
-    let tls = skiff_identity::server_with(server.authority.trust(), &server.own)?;
+    let tls = skiff_identity::server_with(server.cluster_ca.trust(), &server.own)?;
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
 
@@ -82,8 +82,8 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
     config.disabled = options.disabled;
     config.anonymous = options.anonymous;
     config.verb_labels = options.verb_labels;
-    config.ca_pem = server.authority.bundle();
-    config.trust = Some(server.authority.trust().clone());
+    config.ca_pem = server.cluster_ca.bundle();
+    config.trust = Some(server.cluster_ca.trust().clone());
 
     // Pods cannot reach a loopback address, and the API rejects one in Endpoints.
     if !options.advertise.is_loopback() {
@@ -101,7 +101,7 @@ fn api_config(server: &ServerState) -> anyhow::Result<ApiConfig> {
 /// Connects the API server to the state that this process holds in memory.
 fn add_callbacks(config: &mut ApiConfig, server: &Arc<ServerState>) {
     let state = server.clone();
-    let check = Arc::new(move |der: &[u8]| cert_check::check(&state.view, &state.store, state.authority.trust(), der));
+    let check = Arc::new(move |der: &[u8]| cert_check::check(&state.view, &state.store, state.cluster_ca.trust(), der));
     config.certificates = Some(CertificateCheck { check, revocations: server.revocations.subscribe() });
 
     let usage = server.usage.clone();
@@ -128,9 +128,9 @@ fn metrics(server: &ServerState) -> String {
         skiff_manager::metrics(),
         placer::metrics(),
         backup::metrics(server),
-        crate::storage::metrics(server),
-        crate::acme::metrics(server),
-        crate::health::metrics(server),
+        storage::metrics(server),
+        acme::metrics(server),
+        health::metrics(server),
     ];
     families.concat()
 }
@@ -139,8 +139,11 @@ fn fleet_service(server: &Arc<ServerState>, api: &ApiServer) -> FleetService {
     // An agent can connect before the task that publishes this has run.
     welcome::publish(server);
 
-    let rotation =
-        RotationHandler { store: server.objects.clone(), view: server.view.clone(), beats: server.heartbeats.clone() };
+    let rotation = RotationHandler {
+        store: server.objects.clone(),
+        view: server.view.clone(),
+        heartbeats: server.heartbeats.clone(),
+    };
     let sessions = Sessions {
         view: server.view.clone(),
         fleet_publisher: server.publisher.clone(),

@@ -5,8 +5,9 @@
 use crate::ServerState;
 use std::net::SocketAddr;
 
-pub fn open(shared: &ServerState) -> anyhow::Result<()> {
-    let (options, store) = (&shared.options, shared.store.clone());
+pub fn open(server: &ServerState) -> anyhow::Result<()> {
+    let options = &server.options;
+    let store = server.store.clone();
     let Some(open_firewall) = options.host.open_firewall else { return Ok(()) };
     let own = options.advertise;
     let peers = move || {

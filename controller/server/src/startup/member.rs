@@ -29,11 +29,11 @@ pub(super) async fn start(
     ranges: ClusterCidrs,
 ) -> anyhow::Result<ServerState> {
     let peers = join::prepare(options, &files).await?;
-    let authority = ClusterCa::load(&files, options.certificate_life).context("reading the cluster CA")?;
+    let cluster_ca = ClusterCa::load(&files, options.certificate_life).context("reading the cluster CA")?;
     let subject = subject(options, ranges.services[0]);
     let certificate =
-        authority.ca().issue_for(&subject, &files.server_key()?).context("issuing this server's certificate")?;
-    let peer_tls = PeerTls::new(&peer_pem(&authority.bundle(), certificate.clone()), SERVER_NAME)?.with_own_keys();
+        cluster_ca.ca().issue_for(&subject, &files.server_key()?).context("issuing this server's certificate")?;
+    let peer_tls = PeerTls::new(&peer_pem(&cluster_ca.bundle(), certificate.clone()), SERVER_NAME)?.with_own_keys();
     identity::claim(options, &files, &peer_tls).await?;
 
     let store = Store::start(skiff_store::Config {
@@ -69,8 +69,8 @@ pub(super) async fn start(
         alert_claim: Default::default(),
         alert_problems: watch::Sender::default(),
         backups: watch::Sender::new(ServerStatus { server: options.name.clone(), ..Default::default() }),
-        sealing: keys,
-        authority,
+        key_manager: keys,
+        cluster_ca,
         subject,
         files,
         store,

@@ -9,8 +9,7 @@ pub mod tasks;
 
 use crate::backup::restored;
 use crate::config::ranges::ClusterCidrs;
-use crate::membership::embedded_agent;
-use crate::membership::{identity, join, join_check};
+use crate::membership::{embedded_agent, identity, join, join_check};
 use crate::settings::local::LocalCopy;
 use crate::state::write_admin_kubeconfig;
 use crate::{Options, ServerFiles, ServerState, settings, virtual_ip};

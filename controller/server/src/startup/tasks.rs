@@ -2,13 +2,13 @@
 
 use super::boot_clock;
 use crate::credentials::{ca, csr_signer, renew, revoked, token_keys};
-use crate::membership::embedded_agent;
-use crate::membership::{join, promotion};
+use crate::membership::{embedded_agent, join, promotion};
 use crate::messaging::tunnel;
 use crate::nodes::{liveness, welcome};
 use crate::state::Leader;
 use crate::{
-    ServerState, acme, backup, encryption, images, manifests, scheduling, settings, timeline, virtual_ip, volumes,
+    ServerState, acme, alerts, backup, encryption, health, images, manifests, rollouts, scheduling, settings, storage,
+    timeline, virtual_ip, volumes,
 };
 use skiff_apiserver::ApiServer;
 use skiff_daemon::clock::when_trusted;
@@ -26,7 +26,7 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("quorum", |server| join::report_missing_quorum(server.store.clone(), server.options.data_dir.clone()));
     tasks.spawn("elections", |server| server.elections.clone().run(server.store.clone()));
 
-    tasks.spawn("alerts", crate::alerts::run);
+    tasks.spawn("alerts", alerts::run);
 
     tasks.spawn("encryption-keys", encryption::run);
     tasks.spawn("certificate", renew::run);
@@ -36,9 +36,9 @@ pub(super) fn spawn_at_start(tasks: &Tasks<Arc<ServerState>>) {
     tasks.spawn("virtual-ip", virtual_ip::holder::run);
     tasks.spawn("virtual-ip-peers", virtual_ip::peers::run);
 
-    tasks.spawn("health", crate::health::run);
-    tasks.spawn("health-disk", crate::health::own::monitor_disk);
-    tasks.spawn("health-peers", crate::health::peers::run);
+    tasks.spawn("health", health::run);
+    tasks.spawn("health-disk", health::own::monitor_disk);
+    tasks.spawn("health-peers", health::peers::run);
 
     tasks.spawn("fleet", publish_node_state);
     tasks.spawn("welcome", welcome::publish_changes);
@@ -67,11 +67,11 @@ fn spawn_as_leader(tasks: &Tasks<Leader>) {
     tasks.spawn("failure-detector", liveness::detect_failures);
     tasks.spawn("scheduler", |leader| scheduling::run(leader.leading));
     tasks.spawn("timeline", timeline::run);
-    tasks.spawn("rollouts", |leader| crate::rollouts::run(leader.leading));
+    tasks.spawn("rollouts", |leader| rollouts::run(leader.leading));
     tasks.spawn("folders", backup::track_folders);
     tasks.spawn("volume-moves", volumes::run);
-    tasks.spawn("storage", crate::storage::run);
-    tasks.spawn("storage-failover", crate::storage::fail_over);
+    tasks.spawn("storage", storage::run);
+    tasks.spawn("storage-failover", storage::fail_over);
     tasks.spawn("csr-signer", |leader| when_trusted(csr_signer::run(leader)));
     tasks.spawn("acme", |leader| when_trusted(acme::run(leader)));
     tasks.spawn("csi", |leader| skiff_csi_controller::run(leader.leading, tunnel::dial(leader.server.calls.clone())));
@@ -93,7 +93,7 @@ async fn lead(server: Arc<ServerState>, api: ApiServer) -> TaskResult {
         changes: server.changes.clone(),
         reached: Arc::new(server.publisher.reached(server.view.clone(), server.heartbeats.clone())),
         settings: controller_settings(&server),
-        bundles: server.authority.bundles(),
+        bundles: server.cluster_ca.bundles(),
         virtual_ip: server.virtual_ip.address.subscribe(),
     };
 
@@ -107,7 +107,7 @@ async fn lead(server: Arc<ServerState>, api: ApiServer) -> TaskResult {
 
 fn controller_settings(server: &ServerState) -> Settings {
     Settings {
-        ca: server.authority.bundle(),
+        ca: server.cluster_ca.bundle(),
         eviction_grace_ms: server.options.eviction_grace_ms,
         stateful_failover: server.options.stateful_failover,
         event_ttl_seconds: 3600,

@@ -105,9 +105,11 @@ pub fn waiting(
     let behind = |at: &Option<String>| at.as_deref() != Some(wanted);
     let servers = servers.iter().filter(|(_, at)| behind(at));
     let servers = servers.map(|(name, _)| format!("server {name} (start it, or remove it: skiff member rm {name})"));
+
     let nodes = nodes.iter().filter(|(_, at)| behind(at));
     let nodes =
         nodes.map(|(name, _)| format!("node {name} (start its agent, or remove it: kubectl delete node {name})"));
+
     // A missing ConfigMap will be created from the current bundle.
     let maps = maps.iter().filter(|(_, ca)| ca.as_deref().is_some_and(|ca| ca != bundle));
     let maps = maps.map(|(namespace, _)| format!("the ConfigMap kube-root-ca.crt in the namespace {namespace}"));

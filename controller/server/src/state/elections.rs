@@ -17,9 +17,13 @@ impl Elections {
 
     /// Follows the store's leadership.
     pub async fn run(self, store: Store) -> TaskResult {
-        let (mut leadership, mut former, mut current) = (store.leadership(), None, None);
+        let mut leadership = store.leadership();
+        let mut former = None;
+        let mut current = None;
+
         loop {
-            let (state, now_ms) = (leadership.borrow_and_update().clone(), jiff::Timestamp::now().as_millisecond());
+            let state = leadership.borrow_and_update().clone();
+            let now_ms = jiff::Timestamp::now().as_millisecond();
             if state.leader.map(|leader| (leader, state.term)) != former {
                 current.get_or_insert_with(|| {
                     let former = store.members().into_iter().find(|member| Some(member.id) == former.map(|(id, _)| id));
@@ -30,6 +34,7 @@ impl Elections {
                     Election { former_leader, heartbeat_ms, vacant_ms: now_ms, ..Election::default() }
                 });
             }
+
             if let Some(leader) = state.leader {
                 if let Some(election) = current.take().filter(|_| state.is_leader()) {
                     let won = Election { term: state.term, elected_ms: now_ms, ..election };
@@ -37,6 +42,7 @@ impl Elections {
                 }
                 former = Some((leader, state.term));
             }
+
             leadership.changed().await?;
         }
     }

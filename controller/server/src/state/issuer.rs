@@ -26,7 +26,8 @@ pub struct ClusterCa {
 impl ClusterCa {
     pub fn load(files: &ServerFiles, leaf_life: jiff::SignedDuration) -> anyhow::Result<ClusterCa> {
         let pair = files.ca()?;
-        let (trust, bundle) = (Trust::new(&pair.certificate)?, watch::Sender::new(pair.certificate.clone()));
+        let trust = Trust::new(&pair.certificate)?;
+        let bundle = watch::Sender::new(pair.certificate.clone());
         let issuing = RwLock::new(Arc::new(Ca::load(pair)?.with_leaf_life(leaf_life)));
         Ok(ClusterCa { trust, issuing, leaf_life, bundle, changing: Mutex::default() })
     }

@@ -30,13 +30,13 @@ use tokio::sync::{broadcast, watch};
 /// State shared by the components of a server.
 pub(crate) struct ServerState {
     pub options: Options,
-    pub authority: ClusterCa,
+    pub cluster_ca: ClusterCa,
     pub files: ServerFiles,
     pub store: Store,
     pub ranges: ClusterCidrs,
     pub images: ServerImages,
     /// The keys for encryption at rest; `objects` is the store accessed through them.
-    pub sealing: KeyManager,
+    pub key_manager: KeyManager,
     pub objects: ObjectStore,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
@@ -128,9 +128,9 @@ pub(crate) fn peer_pem(bundle: &str, own: skiff_identity::CertPair) -> PeerPem {
 }
 
 /// Writes the admin kubeconfig, readable by root only.
-pub(crate) fn write_admin_kubeconfig(shared: &ServerState) -> anyhow::Result<()> {
+pub(crate) fn write_admin_kubeconfig(server: &ServerState) -> anyhow::Result<()> {
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
-    let pair = shared.authority.ca().issue_for(&admin, &shared.files.admin_key()?)?;
-    let server = format!("https://127.0.0.1:{}", shared.options.listen.port());
-    shared.files.write_secret("admin.kubeconfig", &skiff_client::kubeconfig(&server, &shared.authority.bundle(), &pair))
+    let pair = server.cluster_ca.ca().issue_for(&admin, &server.files.admin_key()?)?;
+    let url = format!("https://127.0.0.1:{}", server.options.listen.port());
+    server.files.write_secret("admin.kubeconfig", &skiff_client::kubeconfig(&url, &server.cluster_ca.bundle(), &pair))
 }

@@ -163,8 +163,8 @@ async fn reconfigure(server: &ServerState, World { mut spec, ceph, .. }: World, 
         }
         Request::Add { machine, size_bytes, replace } => {
             // A repeated command finds its change under way.
-            let is_under_way = |node: &String| spec.daemons().any(|one| one.node == *node && one.is_leaving());
-            let replace = replace.filter(|old| !is_under_way(old));
+            let is_leaving = |node: &String| spec.daemons().any(|daemon| daemon.node == *node && daemon.is_leaving());
+            let replace = replace.filter(|old| !is_leaving(old));
             replace.iter().try_for_each(|old| edit::remove(&mut spec, old))?;
 
             if !edit::holds_copy(&spec, &machine, size_bytes)? {

@@ -55,7 +55,8 @@ async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
 
     let world = machines::gather(server, spec).await;
     let status = status::describe(&world);
-    let is_healthy = status.health == Health::Healthy && world.nodes.values().all(|one| matches!(one, Some(Ok(_))));
+    let is_healthy =
+        status.health == Health::Healthy && world.nodes.values().all(|report| matches!(report, Some(Ok(_))));
     if server.storage.send_replace(Some(status.clone())).is_none_or(|last| last.health != status.health) {
         tracing::info!(health = ?status.health, "replicated storage: {}", status.summary);
     }
@@ -75,7 +76,8 @@ async fn round(server: &ServerState, client: &Client) -> Result<Duration> {
 pub fn metrics(server: &ServerState) -> String {
     let is_leader = server.store.leadership().borrow().is_leader();
     let status = server.storage.borrow().clone();
-    let Some(status) = status.filter(|one| is_leader && ![Health::Disabled, Health::Starting].contains(&one.health))
+    let Some(status) =
+        status.filter(|status| is_leader && ![Health::Disabled, Health::Starting].contains(&status.health))
     else {
         return String::new();
     };

@@ -30,8 +30,8 @@ const RATES_PERIOD: Duration = Duration::from_millis(250);
 /// A watch then ends. The next one authenticates again, and omits the incidents that were removed.
 const WATCH_TIME: Duration = Duration::from_secs(60);
 
-pub fn service(shared: &Arc<ServerState>) -> Service {
-    Service(Arc::new(TimelineService(shared.clone(), Arc::default())))
+pub fn service(server: &Arc<ServerState>) -> Service {
+    Service(Arc::new(TimelineService(server.clone(), Arc::default())))
 }
 
 struct TimelineService(Arc<ServerState>, Arc<ServerProbe>);
@@ -46,7 +46,9 @@ struct Filter {
 }
 
 fn list(group: &str, resource: &str, namespace: &str) -> Permission {
-    let (group, resource, namespace) = (group.into(), resource.into(), namespace.into());
+    let group = group.into();
+    let resource = resource.into();
+    let namespace = namespace.into();
     Permission { verb: "list".into(), group, resource, namespace, ..Permission::default() }
 }
 
@@ -65,11 +67,13 @@ impl ExtraService for TimelineService {
     }
 
     fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
-        let (shared, probe, (request, _)) = (self.0.clone(), self.1.clone(), request.into_parts());
+        let server = self.0.clone();
+        let probe = self.1.clone();
+        let (request, _) = request.into_parts();
         Box::pin(async move {
             let response = match (request.method, request.uri.path()) {
-                (Method::GET, SERVERS) => Ok(Json(probe.report(&shared).await).into_response()),
-                (Method::GET, _) => timeline(shared, &request.uri, may).await,
+                (Method::GET, SERVERS) => Ok(Json(probe.report(&server).await).into_response()),
+                (Method::GET, _) => timeline(server, &request.uri, may).await,
                 _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
             };
             response.unwrap_or_else(|status| error_response(&status))
@@ -77,17 +81,19 @@ impl ExtraService for TimelineService {
     }
 }
 
-async fn timeline(shared: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
+async fn timeline(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
     let Query(filter) = Query::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?;
-    let mut reader = ReportReader { shared, filter, may, has_unstored_rates: false };
+    let mut reader = ReportReader { server, filter, may, has_unstored_rates: false };
     if !reader.filter.watch {
         return Ok(Json(reader.read().await?).into_response());
     }
-    let changes = stored::watch(&reader.shared).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+
+    let changes = stored::watch(&reader.server).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
     let first = reader.read().await?;
     let later = stream::unfold((reader, changes), |(mut reader, mut changes)| async move {
         Some((reader.next_change(&mut changes).await?, (reader, changes)))
     });
+
     let reports = stream::iter([first]).chain(later.take_until(sleep(WATCH_TIME)));
     let lines = reports.map(|report| skiff_json::to_string(&report).map(|json| json + "\n"));
     Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
@@ -95,7 +101,7 @@ async fn timeline(shared: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> 
 
 /// Reads one request's reports. Each has the incidents that changed since the one before.
 struct ReportReader {
-    shared: Arc<ServerState>,
+    server: Arc<ServerState>,
     filter: Filter,
     may: PermissionCheck,
     has_unstored_rates: bool,
@@ -118,29 +124,36 @@ impl ReportReader {
     }
 
     async fn read(&mut self) -> Result<Report, Status> {
-        let (shared, may, namespace) = (&self.shared, &self.may, self.filter.namespace.as_str());
+        let server = &self.server;
+        let may = &self.may;
+        let namespace = self.filter.namespace.as_str();
         let only = Some(namespace).filter(|namespace| !namespace.is_empty());
+
         if !may(list("", "pods", namespace)).await {
             let scope = only.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
             let message = format!("the timeline requires permission to list pods in {scope}");
             return Err(Status::forbidden("", "", "", &message));
         }
+
         let may_list_nodes = may(list("", "nodes", "")).await;
         // The rates are those of the whole cluster.
         let has_traffic_access = may(list("networking.k8s.io", "ingresses", "")).await;
+
         let (revision, found) =
-            stored::read(shared, self.filter.after).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+            stored::read(server, self.filter.after).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
         let mut report = Report { now_ms: now_ms(), revision, has_traffic_access, incidents: Vec::new() };
         for (changed, mut incident) in found.into_iter().rev() {
             if !has_traffic_access {
                 incident.traffic = None;
             } else if incident.awaits_traffic(report.now_ms - STORE_DELAY_MS) {
-                stored::with_traffic(shared, |traffic| incident.update_traffic(traffic, report.now_ms));
+                stored::with_traffic(server, |traffic| incident.update_traffic(traffic, report.now_ms));
                 report.revision = report.revision.min(changed - 1);
             }
             report.incidents.extend(incident.restricted(only, may_list_nodes));
         }
-        (self.filter.after, self.has_unstored_rates) = (report.revision, report.revision < revision);
+
+        self.filter.after = report.revision;
+        self.has_unstored_rates = report.revision < revision;
         Ok(report)
     }
 }

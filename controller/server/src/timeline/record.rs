@@ -36,22 +36,24 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     }
 }
 
-fn observing<T>(leading: &LeaderContext, beats: &Heartbeats, work: impl FnOnce(&Observation<'_>) -> T) -> T {
-    let (view, liveness) = (leading.view.read(), leading.liveness.borrow().clone());
-    let silence_ms = |node: &str| beats.silence(node, Instant::now()).map(|silence| silence.as_millis() as i64);
+fn observing<T>(leading: &LeaderContext, heartbeats: &Heartbeats, work: impl FnOnce(&Observation<'_>) -> T) -> T {
+    let view = leading.view.read();
+    let liveness = leading.liveness.borrow().clone();
+    let silence_ms = |node: &str| heartbeats.silence(node, Instant::now()).map(|silence| silence.as_millis() as i64);
     work(&Observation { now_ms: now_ms(), view: &view, liveness: &liveness, silence_ms: &silence_ms })
 }
 
-async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) -> TaskResult {
-    let beats = &shared.heartbeats;
+async fn record(leading: &LeaderContext, server: &ServerState, outbox: &Outbox) -> TaskResult {
+    let heartbeats = &server.heartbeats;
     leading.wait_for_view().await?;
 
     let mut changes = leading.changes.subscribe();
     let ready_ms = now_ms();
-    let (_, history) = stored::read(shared, 0).await.context("reading the timeline")?;
-    let mut recorder = observing(leading, beats, |at| Recorder::new(history.into_iter().map(|(_, one)| one), at));
-    if let Some(election) = shared.elections.take(leading.term) {
-        recorder.elected(&shared.options.name, election, ready_ms);
+    let (_, history) = stored::read(server, 0).await.context("reading the timeline")?;
+    let mut recorder =
+        observing(leading, heartbeats, |at| Recorder::new(history.into_iter().map(|(_, incident)| incident), at));
+    if let Some(election) = server.elections.take(leading.term) {
+        recorder.elected(&server.options.name, election, ready_ms);
     }
 
     let mut ticks = tokio::time::interval(TICK);
@@ -60,17 +62,17 @@ async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) 
         tokio::select! {
             received = changes.recv() => match received {
                 Ok(Changes::These(batch)) => {
-                    observing(leading, beats, |at| batch.iter().for_each(|change| recorder.observe(change, at)));
+                    observing(leading, heartbeats, |at| batch.iter().for_each(|change| recorder.observe(change, at)));
                 }
                 Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => {
                     changes = changes.resubscribe();
-                    observing(leading, beats, |at| recorder.resync(at));
+                    observing(leading, heartbeats, |at| recorder.resync(at));
                 }
                 Err(RecvError::Closed) => return Ok(()),
             },
             _ = ticks.tick(), if recorder.is_active() => {
-                let tick = |at: &Observation<'_>| stored::with_traffic(shared, |traffic| recorder.tick(at, traffic));
-                let writes = observing(leading, beats, tick);
+                let tick = |at: &Observation<'_>| stored::with_traffic(server, |traffic| recorder.tick(at, traffic));
+                let writes = observing(leading, heartbeats, tick);
                 if !writes.is_empty() {
                     outbox.pending.lock().extend(writes);
                     outbox.filled.notify_one();
@@ -80,13 +82,13 @@ async fn record(leading: &LeaderContext, shared: &ServerState, outbox: &Outbox) 
     }
 }
 
-async fn store(shared: &ServerState, term: u64, outbox: &Outbox) -> TaskResult {
+async fn store(server: &ServerState, term: u64, outbox: &Outbox) -> TaskResult {
     let pending = || outbox.pending.lock();
     loop {
         let batch: Vec<Write> = std::iter::from_fn(|| pending().pop_first()).take(BATCH_MAX).collect();
         if batch.is_empty() {
             outbox.filled.notified().await;
-        } else if tasks::report(stored::write(shared, term, &batch).await.context("storing the timeline")).is_none() {
+        } else if tasks::report(stored::write(server, term, &batch).await.context("storing the timeline")).is_none() {
             for (id, incident) in batch {
                 pending().entry(id).or_insert(incident);
             }

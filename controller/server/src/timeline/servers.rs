@@ -1,6 +1,7 @@
 //! The servers' Raft roles, lag and versions, for the dashboard's cluster map.
 
 use crate::ServerState;
+use crate::membership::members;
 use skiff_client::grpc;
 use skiff_json::{Value, json};
 use skiff_proto::fleet as pb;
@@ -32,25 +33,28 @@ enum Probed {
 }
 
 impl ServerProbe {
-    pub async fn report(&self, shared: &ServerState) -> Value {
+    pub async fn report(&self, server: &ServerState) -> Value {
         let mut cache = self.0.lock().await;
         if let Some((_, report)) = cache.last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
             return report.clone();
         }
+
         // A server that is ahead of this earlier position has no lag.
-        let committed = shared.store.status().committed_index;
-        let mut members = shared.store.members();
+        let committed = server.store.status().committed_index;
+        let mut members = server.store.members();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let probes =
-            members.iter().map(|member| probe(shared, member, cache.channels.get(&member.client_addr).cloned()));
+            members.iter().map(|member| probe(server, member, cache.channels.get(&member.client_addr).cloned()));
         let probed = futures_util::future::join_all(probes).await;
-        let leadership = shared.store.leadership().borrow().clone();
+        let leadership = server.store.leadership().borrow().clone();
+
         cache.channels.clear();
         let mut servers = Vec::new();
         for (member, (probed, channel)) in members.iter().zip(probed) {
             cache.channels.extend(channel.map(|channel| (member.client_addr.clone(), channel)));
             servers.push(describe(member, &probed, leadership.leader, committed));
         }
+
         let report = json!({"term": leadership.term, "servers": servers});
         cache.last = Some((Instant::now(), report.clone()));
         report
@@ -58,18 +62,18 @@ impl ServerProbe {
 }
 
 /// Returns a server's state, and the connection if it works.
-async fn probe(shared: &ServerState, member: &Member, channel: Option<Channel>) -> (Probed, Option<Channel>) {
-    if member.id == shared.store.id() {
-        return (Probed::At(crate::membership::members::progress(shared)), None);
+async fn probe(server: &ServerState, member: &Member, channel: Option<Channel>) -> (Probed, Option<Channel>) {
+    if member.id == server.store.id() {
+        return (Probed::At(members::progress(server)), None);
     }
-    let connect = || grpc::with_trust(&member.client_addr, shared.authority.trust(), Some(&shared.own)).ok();
+    let connect = || grpc::with_trust(&member.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok();
     let Some(channel) = channel.or_else(connect) else { return (Probed::Down, None) };
     let mut client = grpc::client(channel.clone());
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.member_progress(pb::MembersRequest {})).await {
         Ok(Ok(progress)) => (Probed::At(progress.into_inner()), Some(channel)),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => (Probed::Up, Some(channel)),
         // A busy server is slow to respond, but still sends Raft messages.
-        _ if shared.store.is_recently_active(member.id, RESPONSE_TIMEOUT / 2) => (Probed::Up, None),
+        _ if server.store.is_recently_active(member.id, RESPONSE_TIMEOUT / 2) => (Probed::Up, None),
         _ => (Probed::Down, None),
     }
 }

@@ -14,30 +14,30 @@ pub fn now_ms() -> i64 {
 
 /// Returns the store's revision, and the incidents that changed after the revision `after` with their own, oldest
 /// first. It reads local state, so that it works without a quorum.
-pub async fn read(shared: &ServerState, after: u64) -> Result<(u64, Vec<(u64, Incident)>), Error> {
+pub async fn read(server: &ServerState, after: u64) -> Result<(u64, Vec<(u64, Incident)>), Error> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
-    let found = shared.store.range(request).await?;
+    let found = server.store.range(request).await?;
     let changed = found.kvs.iter().filter(|record| record.mod_revision > after);
     let decoded = changed.filter_map(|record| Some((record.mod_revision, skiff_json::from_slice(&record.value).ok()?)));
     Ok((found.revision, decoded.collect()))
 }
 
 /// Watches for future changes of the incidents.
-pub async fn watch(shared: &ServerState) -> Result<Watcher, WatchError> {
-    shared.store.watch(WatchRequest { range: KeyRange::prefix(KEYS), start_revision: 0 }).await
+pub async fn watch(server: &ServerState) -> Result<Watcher, WatchError> {
+    server.store.watch(WatchRequest { range: KeyRange::prefix(KEYS), start_revision: 0 }).await
 }
 
 /// Applies writes in one transaction, unless the Raft term has ended.
-pub async fn write(shared: &ServerState, term: u64, writes: &[Write]) -> Result<(), Error> {
+pub async fn write(server: &ServerState, term: u64, writes: &[Write]) -> Result<(), Error> {
     let operation = |(id, incident): &Write| match incident {
         Some(incident) => Op::put(format!("{KEYS}{id}"), skiff_json::to_vec(incident).unwrap_or_default()),
         None => Op::delete(format!("{KEYS}{id}")),
     };
     let txn = Txn { success: writes.iter().map(operation).collect(), fence: Some(term), ..Txn::default() };
-    shared.store.txn(txn).await.map(drop)
+    server.store.txn(txn).await.map(drop)
 }
 
-pub fn with_traffic<T>(shared: &ServerState, work: impl FnOnce(&TrafficSource<'_>) -> T) -> T {
-    let sum = |from_ms, to_ms| shared.traffic.sum(from_ms, to_ms);
-    work(&TrafficSource { since_ms: shared.traffic.since_ms(now_ms()), bucket_ms: BUCKET_MS, sum: &sum })
+pub fn with_traffic<T>(server: &ServerState, work: impl FnOnce(&TrafficSource<'_>) -> T) -> T {
+    let sum = |from_ms, to_ms| server.traffic.sum(from_ms, to_ms);
+    work(&TrafficSource { since_ms: server.traffic.since_ms(now_ms()), bucket_ms: BUCKET_MS, sum: &sum })
 }

@@ -41,7 +41,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 /// A server that does not respond is no error of this task: its claim expires.
 async fn poll(server: Arc<ServerState>, id: MemberId, api: String) -> TaskResult {
     loop {
-        let mut client = grpc::client(grpc::with_trust(&api, server.authority.trust(), Some(&server.own))?);
+        let mut client = grpc::client(grpc::with_trust(&api, server.cluster_ca.trust(), Some(&server.own))?);
         while let Ok(Ok(progress)) = timeout(REQUEST_TIMEOUT, client.member_progress(pb::MembersRequest {})).await {
             let claim = progress.into_inner().virtual_ip.unwrap_or_default();
             server.virtual_ip.received.send_modify(|all| drop(all.insert(id, (Instant::now(), claim))));

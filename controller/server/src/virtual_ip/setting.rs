@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Makes `address` the virtual IP. The certificate names it before this server can take it.
 pub fn apply(server: &ServerState, address: Option<IpAddr>) -> anyhow::Result<()> {
-    let _turn = server.authority.lock();
+    let _guard = server.cluster_ca.lock();
     if server.virtual_ip.get() != address {
         renew::with_virtual_ip(server, address).context("adding the virtual IP to this server's certificate")?;
         server.virtual_ip.address.send_replace(address);

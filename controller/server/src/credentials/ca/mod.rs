@@ -18,6 +18,7 @@ use crate::credentials::renew;
 use crate::state::ca_rotation::Rotation;
 pub use crate::state::issuer::{ClusterCa, STEP};
 use crate::state::issuer::{REPORTS, is_issuer, state_after_step};
+use crate::state::{peer_pem, write_admin_kubeconfig};
 use anyhow::Context as _;
 use skiff_apiserver::ObjectStore;
 use skiff_daemon::tasks::TaskResult;
@@ -42,49 +43,50 @@ pub async fn follow(server: Arc<ServerState>) -> TaskResult {
     }
 }
 
-async fn sync_once(shared: &ServerState) -> anyhow::Result<()> {
-    let step = read(&shared.objects, STEP).await?.map(|json| skiff_json::from_slice::<Rotation>(&json)).transpose()?;
-    ensure_step(shared, step.as_ref())?;
-    report(shared).await
+async fn sync_once(server: &ServerState) -> anyhow::Result<()> {
+    let step = read(&server.objects, STEP).await?.map(|json| skiff_json::from_slice::<Rotation>(&json)).transpose()?;
+    ensure_step(server, step.as_ref())?;
+    report(server).await
 }
 
 /// Applies the step if needed, and reissues this server's certificate if its issuer has changed.
-fn ensure_step(shared: &ServerState, step: Option<&Rotation>) -> anyhow::Result<()> {
-    let authority = &shared.authority;
-    let _turn = authority.lock();
+fn ensure_step(server: &ServerState, step: Option<&Rotation>) -> anyhow::Result<()> {
+    let cluster_ca = &server.cluster_ca;
+    let _guard = cluster_ca.lock();
     if let Some(rotation) = step
-        && (rotation.bundle() != authority.bundle() || !is_issuer(&authority.ca(), rotation))
+        && (rotation.bundle() != cluster_ca.bundle() || !is_issuer(&cluster_ca.ca(), rotation))
     {
-        authority.apply_step(shared, rotation)?;
-        crate::state::write_admin_kubeconfig(shared)?;
+        cluster_ca.apply_step(server, rotation)?;
+        write_admin_kubeconfig(server)?;
     }
-    if skiff_identity::issuer_hash(&shared.own.pair().certificate) != authority.ca().hash().ok() {
-        renew::renew(shared)?;
-        crate::state::write_admin_kubeconfig(shared)?;
+    if skiff_identity::issuer_hash(&server.own.pair().certificate) != cluster_ca.ca().hash().ok() {
+        renew::renew(server)?;
+        write_admin_kubeconfig(server)?;
     }
     Ok(())
 }
 
 /// Records this server's rotation state in the store, after it has taken effect.
-async fn report(shared: &ServerState) -> anyhow::Result<()> {
-    let stance = skiff_identity::trust_fingerprint(&shared.authority.bundle(), &shared.own.pair().certificate);
-    let key = format!("{REPORTS}{:x}", shared.store.id());
-    if read(&shared.objects, &key).await?.as_deref() != Some(stance.as_bytes()) {
+async fn report(server: &ServerState) -> anyhow::Result<()> {
+    let fingerprint = skiff_identity::trust_fingerprint(&server.cluster_ca.bundle(), &server.own.pair().certificate);
+    let key = format!("{REPORTS}{:x}", server.store.id());
+    if read(&server.objects, &key).await?.as_deref() != Some(fingerprint.as_bytes()) {
         // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
-        shared.store.barrier().await?;
-        shared.store.txn(Txn::of(Op::put(key, stance))).await?;
+        server.store.barrier().await?;
+        server.store.txn(Txn::of(Op::put(key, fingerprint))).await?;
     }
     Ok(())
 }
 
 impl ClusterCa {
     /// Applies a rotation step: the files first, then the trust bundle, then the issuing key.
-    fn apply_step(&self, shared: &ServerState, rotation: &Rotation) -> anyhow::Result<()> {
-        let (pair, ca) = state_after_step(rotation, shared.files.ca()?.key)?;
-        let (bundle, ca) = (pair.certificate.clone(), ca.with_leaf_life(self.leaf_life));
-        shared.files.replace_ca(&pair)?;
+    fn apply_step(&self, server: &ServerState, rotation: &Rotation) -> anyhow::Result<()> {
+        let (pair, ca) = state_after_step(rotation, server.files.ca()?.key)?;
+        let bundle = pair.certificate.clone();
+        let ca = ca.with_leaf_life(self.leaf_life);
+        server.files.replace_ca(&pair)?;
         self.trust.replace(&bundle)?;
-        shared.peer_tls.replace(&crate::state::peer_pem(&bundle, shared.own.pair()))?;
+        server.peer_tls.replace(&peer_pem(&bundle, server.own.pair()))?;
         *self.issuing.write() = Arc::new(ca);
         self.bundle.send_replace(bundle);
         tracing::info!(step = rotation.step.as_str(), "this server has applied a CA rotation step");

@@ -18,7 +18,7 @@ const CA_MAP: &str = "kube-root-ca.crt";
 pub struct RotationHandler {
     pub store: ObjectStore,
     pub view: SharedView,
-    pub beats: Arc<Heartbeats>,
+    pub heartbeats: Arc<Heartbeats>,
 }
 
 fn rejected(reason: impl std::fmt::Display) -> NodeApiError {
@@ -34,7 +34,7 @@ impl RotationHandler {
     /// so interrupted commands can be retried. `current` is this server's CA.
     pub async fn handle(&self, wanted: &str, current: &ClusterCa) -> Result<pb::Rotation, NodeApiError> {
         let (stored, revision) = self.step().await?;
-        let now = match (Step::parse(wanted), stored) {
+        let rotation = match (Step::parse(wanted), stored) {
             (None, stored) if wanted.is_empty() => stored,
             (None, _) => return Err(rejected(format!("{wanted:?} is not a step: use trust, issue or finish"))),
             (Some(step), Some(stored)) if stored.step == step && step != Step::Finish => Some(stored),
@@ -59,10 +59,13 @@ impl RotationHandler {
                 Some(self.write(next, revision).await?)
             }
         };
-        let Some(now) = now else { return Ok(pb::Rotation { bundle: current.bundle(), ..Default::default() }) };
-        let (old, new) = now.names();
-        let waiting = self.waiting(&now).await?;
-        Ok(pb::Rotation { step: now.step.as_str().into(), old, new, waiting, bundle: now.bundle() })
+
+        let Some(rotation) = rotation else {
+            return Ok(pb::Rotation { bundle: current.bundle(), ..Default::default() });
+        };
+        let (old, new) = rotation.names();
+        let waiting = self.waiting(&rotation).await?;
+        Ok(pb::Rotation { step: rotation.step.as_str().into(), old, new, waiting, bundle: rotation.bundle() })
     }
 
     /// Reads the rotation state and its revision.
@@ -109,18 +112,24 @@ impl RotationHandler {
             let found = reports.iter().find(|kv| kv.key == key.as_bytes());
             found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
         };
-        let servers: Vec<_> = self.store.store().members().into_iter().map(|m| (m.name, report(m.id))).collect();
+        let servers: Vec<_> =
+            self.store.store().members().into_iter().map(|member| (member.name, report(member.id))).collect();
+
         let view = self.view.read();
-        let stances = self.beats.trust_states();
-        let nodes: Vec<_> = view.nodes.iter().map(|(k, _)| (k.name.clone(), stances.get(&k.name).cloned())).collect();
-        let namespaces = view.namespaces.iter().filter(|(_, n)| n.metadata.deletion_timestamp.is_none());
+        let trust_states = self.heartbeats.trust_states();
+        let nodes: Vec<_> =
+            view.nodes.iter().map(|(key, _)| (key.name.clone(), trust_states.get(&key.name).cloned())).collect();
+
+        let namespaces =
+            view.namespaces.iter().filter(|(_, namespace)| namespace.metadata.deletion_timestamp.is_none());
         let maps: Vec<_> = namespaces
             .map(|(namespace, _)| {
                 let map = view.config_maps.get(&Key::new(&namespace.name, CA_MAP));
-                let ca = map.and_then(|m| m.ca.as_deref()).map(str::to_owned);
+                let ca = map.and_then(|map| map.ca.as_deref()).map(str::to_owned);
                 (namespace.name.clone(), ca)
             })
             .collect();
+
         Ok(waiting(&stored.stance(), &servers, &nodes, &stored.bundle(), &maps))
     }
 }

@@ -63,15 +63,15 @@ fn local(range: KeyRange) -> RangeRequest {
 }
 
 /// Returns the stored plan, if any, with its revision.
-async fn read_plan(shared: &ServerState) -> anyhow::Result<Option<(KeyPlan, Revision)>> {
-    let found = shared.objects.range(local(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
+async fn read_plan(server: &ServerState) -> anyhow::Result<Option<(KeyPlan, Revision)>> {
+    let found = server.objects.range(local(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
     found.map(|kv| Ok((skiff_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
 }
 
 /// Returns false if the plan has changed since `revision`.
-async fn write_plan(shared: &ServerState, plan: &KeyPlan, revision: Revision) -> anyhow::Result<bool> {
+async fn write_plan(server: &ServerState, plan: &KeyPlan, revision: Revision) -> anyhow::Result<bool> {
     let put = Txn::of(Op::put(PLAN, skiff_json::to_vec(plan)?));
-    let response = shared.objects.txn(Txn { compare: vec![Compare::mod_revision(PLAN, revision)], ..put }).await?;
+    let response = server.objects.txn(Txn { compare: vec![Compare::mod_revision(PLAN, revision)], ..put }).await?;
     Ok(response.succeeded)
 }
 
@@ -80,18 +80,18 @@ fn ids(keys: &[String]) -> anyhow::Result<Vec<String>> {
 }
 
 /// Returns each server's name and report. A server of an older release has no report.
-async fn reports(shared: &ServerState) -> anyhow::Result<Vec<(String, Option<String>)>> {
-    let stored = shared.store.range(local(KeyRange::prefix(REPORTS))).await?.kvs;
+async fn reports(server: &ServerState) -> anyhow::Result<Vec<(String, Option<String>)>> {
+    let stored = server.store.range(local(KeyRange::prefix(REPORTS))).await?.kvs;
     let report = |id| {
         let found = stored.iter().find(|kv| kv.key == format!("{REPORTS}{id:x}").as_bytes());
         found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
     };
-    Ok(shared.store.members().into_iter().map(|member| (member.name, report(member.id))).collect())
+    Ok(server.store.members().into_iter().map(|member| (member.name, report(member.id))).collect())
 }
 
-async fn status(shared: &ServerState, plan: &KeyPlan) -> anyhow::Result<KeyStatus> {
+async fn status(server: &ServerState, plan: &KeyPlan) -> anyhow::Result<KeyStatus> {
     let applied = Some(ids(&plan.keys())?.join(","));
-    let waiting = reports(shared).await?.into_iter().filter(|(_, report)| *report != applied);
+    let waiting = reports(server).await?.into_iter().filter(|(_, report)| *report != applied);
     Ok(KeyStatus {
         signing: TokenSigner::key_id(&plan.signing)?,
         since: plan.since.clone(),
@@ -114,21 +114,22 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
 }
 
 /// `applied` is the revision of the plan that this server has reported; 0 for no plan.
-async fn sync_once(shared: &ServerState, applied: &mut Option<Revision>) -> anyhow::Result<()> {
-    let stored = read_plan(shared).await?;
+async fn sync_once(server: &ServerState, applied: &mut Option<Revision>) -> anyhow::Result<()> {
+    let stored = read_plan(server).await?;
     let revision = stored.as_ref().map_or(0, |(_, revision)| *revision);
     if *applied != Some(revision) {
         let keys = match &stored {
             Some((plan, _)) => plan.keys(),
-            None => shared.files.token_keys()?,
+            None => server.files.token_keys()?,
         };
-        apply(shared, &keys, stored.is_some()).await?;
+        apply(server, &keys, stored.is_some()).await?;
         *applied = Some(revision);
     }
+
     if let Some((plan, _)) = stored
         && let Some(promoted) = plan.promoted(meta::format_time(Timestamp::now()))
-        && status(shared, &plan).await?.waiting.is_empty()
-        && write_plan(shared, &promoted, revision).await?
+        && status(server, &plan).await?.waiting.is_empty()
+        && write_plan(server, &promoted, revision).await?
     {
         tracing::info!("every server accepts the new service account key, which now signs tokens");
     }
@@ -136,63 +137,69 @@ async fn sync_once(shared: &ServerState, applied: &mut Option<Revision>) -> anyh
 }
 
 /// Puts keys into effect: the files first, then the signer, then this server's report.
-async fn apply(shared: &ServerState, keys: &[String], is_planned: bool) -> anyhow::Result<()> {
-    let (key, report) = (format!("{REPORTS}{:x}", shared.store.id()), ids(keys)?.join(","));
+async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyhow::Result<()> {
+    let key = format!("{REPORTS}{:x}", server.store.id());
+    let report = ids(keys)?.join(",");
     if is_planned {
-        shared.files.save_token_keys(keys)?;
+        server.files.save_token_keys(keys)?;
     }
-    if let Some(api) = shared.api.get() {
+    if let Some(api) = server.api.get() {
         api.token_signer().replace_keys(keys)?;
     }
-    let stored = shared.store.range(local(KeyRange::key(key.clone()))).await?.kvs;
+    let stored = server.store.range(local(KeyRange::key(key.clone()))).await?.kvs;
     if stored.first().is_none_or(|kv| kv.value != report.as_bytes()) {
-        shared.store.txn(Txn::of(Op::put(key, report))).await?;
+        server.store.txn(Txn::of(Op::put(key, report))).await?;
     }
     Ok(())
 }
 
 /// Handles an administrator's request.
-pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
-    let (method, step) = (request.method().as_str(), request.uri().path().trim_start_matches(PATH));
+pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+    let method = request.method().as_str();
+    let step = request.uri().path().trim_start_matches(PATH);
     let failed = |error: anyhow::Error| error.downcast().unwrap_or_else(|e| Status::internal_error(format!("{e:#}")));
-    Ok(axum::Json(perform(&shared, method, step).await.map_err(failed)?).into_response())
+    Ok(axum::Json(perform(&server, method, step).await.map_err(failed)?).into_response())
 }
 
 fn conflict(message: impl Into<String>) -> anyhow::Error {
     Status::failure(409, "Conflict", message).into()
 }
 
-async fn perform(shared: &ServerState, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
-    shared.store.barrier().await.map_err(skiff_apiserver::store_status)?;
-    let (plan, revision) = match read_plan(shared).await? {
+async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Result<KeyStatus> {
+    server.store.barrier().await.map_err(skiff_apiserver::store_status)?;
+    let (plan, revision) = match read_plan(server).await? {
         Some(stored) => stored,
-        None => (KeyPlan::of(shared.files.token_keys()?), 0),
+        None => (KeyPlan::of(server.files.token_keys()?), 0),
     };
-    let now = status(shared, &plan).await?;
+    let current = status(server, &plan).await?;
+
     let changed = match (method, step, step.strip_prefix("/retire/")) {
-        ("GET", "", _) => return Ok(now),
+        ("GET", "", _) => return Ok(current),
         // An interrupted command can be repeated without adding another key.
-        ("POST", "/rotate", _) if plan.next.is_some() => return Ok(now),
+        ("POST", "/rotate", _) if plan.next.is_some() => return Ok(current),
         ("POST", "/rotate", _) => {
-            require_support(shared).await?;
+            require_support(server).await?;
             KeyPlan { next: Some(skiff_identity::request(None)?.0), ..plan }
         }
-        ("POST", _, Some(_)) if plan.previous.is_empty() && plan.next.is_none() => return Ok(now),
-        ("POST", _, Some(kept)) if now.is_settled() && kept == now.signing => KeyPlan { previous: Vec::new(), ..plan },
+        ("POST", _, Some(_)) if plan.previous.is_empty() && plan.next.is_none() => return Ok(current),
+        ("POST", _, Some(kept_key)) if current.is_settled() && kept_key == current.signing => {
+            KeyPlan { previous: Vec::new(), ..plan }
+        }
         ("POST", _, Some(_)) => {
             return Err(conflict("not every server signs with the new key yet; see `skiff token-key status`"));
         }
         _ => return Err(Status::failure(404, "NotFound", "unknown path or method").into()),
     };
-    if !write_plan(shared, &changed, revision).await? {
+
+    if !write_plan(server, &changed, revision).await? {
         return Err(conflict("another command has just changed the keys; see `skiff token-key status`"));
     }
-    status(shared, &changed).await
+    status(server, &changed).await
 }
 
 /// Fails if a server would never accept a new key.
-async fn require_support(shared: &ServerState) -> anyhow::Result<()> {
-    let older = reports(shared).await?.into_iter().filter(|(_, report)| report.is_none());
+async fn require_support(server: &ServerState) -> anyhow::Result<()> {
+    let older = reports(server).await?.into_iter().filter(|(_, report)| report.is_none());
     let older: Vec<_> = older.map(|(name, _)| name).collect();
     if older.is_empty() {
         return Ok(());
