@@ -55,21 +55,28 @@ fn check_host(host: &str, namespace: &str, owners: &Owners<'_>) -> Option<String
 
 /// The wanted certificates, by Secret.
 pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
-    let mut all = BTreeMap::<Key, CertificateRequest>::new();
-    let requesting = view.served_ingresses().filter(|(_, one)| {
-        one.metadata.annotations.as_ref().and_then(|notes| notes.get(ANNOTATION)).is_some_and(|value| value == "true")
+    let mut requests = BTreeMap::<Key, CertificateRequest>::new();
+    let requesting = view.served_ingresses().filter(|(_, ingress)| {
+        ingress
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|notes| notes.get(ANNOTATION))
+            .is_some_and(|value| value == "true")
     });
-    let (requesting, wants_acme) =
-        (requesting.collect::<Vec<_>>(), |object| meta::annotation(object, ANNOTATION) == Some("true"));
+    let requesting = requesting.collect::<Vec<_>>();
+    let wants_acme = |object| meta::annotation(object, ANNOTATION) == Some("true");
     if requesting.is_empty()
-        && !view.gateways.values().chain(view.listener_sets.values()).any(|one| wants_acme(&one.json))
+        && !view.gateways.values().chain(view.listener_sets.values()).any(|object| wants_acme(&object.json))
     {
-        return all;
+        return requests;
     }
+
     let (gateways, routes) = gateway::evaluate(view);
     let mut claims = claims::of_ingresses(view);
     claims.extend(claims::of_gateways(&gateways, &routes));
     let (owners, _) = claims::resolve_owners(claims);
+
     for (key, ingress) in requesting {
         let Some(by) = view.identity_at(&claims::ingresses(), key) else { continue };
         // Only the first entry without hosts is served.
@@ -79,30 +86,34 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
             let Some(hosts) = Some(named).filter(|named| !named.is_empty()).or_else(|| all_hosts.take()) else {
                 continue;
             };
-            let request = all.entry(Key::new(&key.namespace, tls.secret_name.clone().unwrap_or_default())).or_default();
+            let request =
+                requests.entry(Key::new(&key.namespace, tls.secret_name.clone().unwrap_or_default())).or_default();
             hosts.into_iter().for_each(|host| request.add((by, "Ingress"), host, &owners));
             request.is_premature |= ingresses::status_addresses(ingress).is_empty();
         }
         if skiff_objects::ingress::secrets(ingress).next().is_none() {
-            all.entry(Key::new(&key.namespace, "")).or_default().add((by, "Ingress"), "", &owners);
+            requests.entry(Key::new(&key.namespace, "")).or_default().add((by, "Ingress"), "", &owners);
         }
     }
-    let has_http = gateways.iter().flat_map(Gateway::served).any(|one| one.protocol == Protocol::Http);
+
+    let has_http = gateways.iter().flat_map(Gateway::served).any(|listener| listener.protocol == Protocol::Http);
     let has_http = has_http || view.served_ingresses().next().is_some();
-    for gateway in gateways.iter().filter(|one| wants_acme(&one.object.json)) {
-        of_gateway(&mut all, gateway, &owners, has_http);
+    for gateway in gateways.iter().filter(|gateway| wants_acme(&gateway.object.json)) {
+        of_gateway(&mut requests, gateway, &owners, has_http);
     }
-    for (_, request) in all.iter_mut().filter(|(key, _)| key.name.is_empty()) {
+
+    for (_, request) in requests.iter_mut().filter(|(key, _)| key.name.is_empty()) {
         request.rejection = Some("its tls must name a Secret in the same namespace, which is then created".into());
     }
-    all
+    requests
 }
 
 fn of_gateway(all: &mut BTreeMap<Key, CertificateRequest>, gateway: &Gateway<'_>, owners: &Owners<'_>, has_http: bool) {
-    let (by, own) = (&*gateway.object.identity, gateway.object.identity.key.namespace.as_str());
+    let by = &*gateway.object.identity;
+    let own = gateway.object.identity.key.namespace.as_str();
     let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
     for listener in &gateway.listeners {
-        let Some(served) = listener.served.as_ref().ok().filter(|one| one.protocol.terminates_tls()) else {
+        let Some(served) = listener.served.as_ref().ok().filter(|listener| listener.protocol.terminates_tls()) else {
             continue;
         };
         // A ReferenceGrant allows reading, not writing.
@@ -110,7 +121,7 @@ fn of_gateway(all: &mut BTreeMap<Key, CertificateRequest>, gateway: &Gateway<'_>
         let name = if secret["namespace"].as_str().unwrap_or(own) == own { str_at(secret, &["name"]) } else { "" };
         let request = all.entry(Key::new(own, name)).or_default();
         request.add((by, gateway.kind()), &served.host, owners);
-        request.is_premature |= is_unseen && gateway.served().any(|one| one.protocol == Protocol::Http);
+        request.is_premature |= is_unseen && gateway.served().any(|listener| listener.protocol == Protocol::Http);
         if !has_http {
             request.rejection = Some("the ACME CA validates on port 80; add an HTTP listener on that port".into());
         }

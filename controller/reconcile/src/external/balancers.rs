@@ -75,12 +75,14 @@ impl Controller for LoadBalancers {
         if c.liveness.is_partitioned() {
             return plan;
         }
+
         pools::plan(c, &mut plan);
         plan.actions.extend(c.view.services.values().filter_map(|service| release(c.view, service)));
         plan.actions.extend(external_ips::events(c.view));
         if !c.view.services.values().any(|service| is_node_load_balancer(c.view, service)) {
             return plan;
         }
+
         let nodes = serving_nodes(c);
         let all_addresses = with_virtual_ip(c, nodes.iter().cloned());
         for (key, service, granted) in grants(c.view, gateway::ports(c.view)).services {
@@ -100,6 +102,7 @@ impl Controller for LoadBalancers {
                     Vec::new()
                 }
             };
+
             if ingress_points(service) != wanted {
                 plan.push(set_status(service, wanted));
             }
@@ -109,7 +112,8 @@ impl Controller for LoadBalancers {
 }
 
 fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
-    let (mut changed, ingress) = (service.clone(), Some(places).filter(|places| !places.is_empty()));
+    let mut changed = service.clone();
+    let ingress = Some(places).filter(|places| !places.is_empty());
     changed.metadata.managed_fields = None;
     changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
     Action::Update {

@@ -49,8 +49,9 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
         let Some(by) = view.identity_at(&ingresses(), key) else { continue };
         let annotation = |key: &str| ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str);
         let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
-        let (times, share_with) =
-            (ClaimTimes::new(created, annotation(CLAIMED_AT)), annotation(SHARE_WITH).unwrap_or_default());
+        let times = ClaimTimes::new(created, annotation(CLAIMED_AT));
+        let share_with = annotation(SHARE_WITH).unwrap_or_default();
+
         let hosts = hosts(ingress).into_iter();
         all.extend(hosts.map(|host| Claim {
             host,
@@ -67,17 +68,22 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
 /// A listener without a hostname claims the hosts of its routes.
 pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
     let mut all = Vec::new();
-    for (gateway, listener) in gateways.iter().flat_map(|one| one.served().map(move |listener| (one, listener))) {
+    for (gateway, listener) in
+        gateways.iter().flat_map(|gateway| gateway.served().map(move |listener| (gateway, listener)))
+    {
         if listener.socket().is_udp {
             continue;
         }
-        let (by, port) = (&*gateway.object.identity, listener.port);
+
+        let by = &*gateway.object.identity;
+        let port = listener.port;
         let claim =
             |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port), share_with: "" };
         if !listener.host.is_empty() {
             all.push(claim(&listener.host, listener.since));
             continue;
         }
+
         for route in routes.iter().filter_map(|route| route.served.as_ref()) {
             let here =
                 route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());

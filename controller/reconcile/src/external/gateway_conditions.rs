@@ -35,11 +35,14 @@ pub fn verdict_condition<T>(kind: &str, verdict: &Verdict<T>) -> Value {
 /// Adds timestamps and generations to `own`, and retains conditions of other types from `before`.
 pub fn conditions(c: &Context<'_>, object: &Document, before: &Value, mut own: Vec<Value>) -> Vec<Value> {
     let before = list_at(before, &["conditions"]);
-    for one in &mut own {
-        let same = before.iter().find(|old| old["type"] == one["type"] && old["status"] == one["status"]);
-        one["lastTransitionTime"] =
+    for condition in &mut own {
+        let same = before.iter().find(|old| old["type"] == condition["type"] && old["status"] == condition["status"]);
+        condition["lastTransitionTime"] =
             same.map_or_else(|| meta::format_time(c.now).into(), |old| old["lastTransitionTime"].clone());
-        one["observedGeneration"] = meta::generation(&object.json).into();
+        condition["observedGeneration"] = meta::generation(&object.json).into();
     }
-    own.iter().chain(before.iter().filter(|old| own.iter().all(|one| one["type"] != old["type"]))).cloned().collect()
+    own.iter()
+        .chain(before.iter().filter(|old| own.iter().all(|condition| condition["type"] != old["type"])))
+        .cloned()
+        .collect()
 }

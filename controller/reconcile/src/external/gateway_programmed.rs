@@ -45,14 +45,17 @@ pub fn status(c: &Context<'_>, gateway: &Gateway<'_>, all: &[Gateway<'_>], nodes
     let requested = &gateway.settings.addresses;
     let nodes: Vec<_> =
         nodes.iter().filter(|(ip, _)| requested.is_empty() || requested.contains(ip)).cloned().collect();
-    let listeners: Vec<_> = gateway.listeners.iter().map(|one| listener_status(c, gateway, one, &nodes)).collect();
-    let ports = gateway.listeners.iter().filter_map(|one| on_nodes(one, &nodes).0.ok()).collect();
+    let listeners: Vec<_> =
+        gateway.listeners.iter().map(|listener| listener_status(c, gateway, listener, &nodes)).collect();
+    let ports = gateway.listeners.iter().filter_map(|listener| on_nodes(listener, &nodes).0.ok()).collect();
     let addresses = addresses(&ports, &nodes);
+
     let mut own = vec![accepted(gateway), verdict_condition("Programmed", &programmed(gateway, &addresses))];
     let mut before = gateway.object.json["status"].clone();
     if gateway.is_set() {
         return json!({"conditions": conditions(c, gateway.object, &before, own), "listeners": listeners});
     }
+
     own.push(verdict_condition("ResolvedRefs", &resolved(gateway, &nodes)));
     if gateway.settings.allows_insecure() {
         own.push(new_condition(
@@ -62,26 +65,27 @@ pub fn status(c: &Context<'_>, gateway: &Gateway<'_>, all: &[Gateway<'_>], nodes
             "clients without a valid certificate are accepted",
         ));
     } else if let Some(old) = before.get_mut("conditions").and_then(Value::as_array_mut) {
-        old.retain(|one| one["type"] != INSECURE_VALIDATION);
+        old.retain(|condition| condition["type"] != INSECURE_VALIDATION);
     }
+
     let addresses: Vec<_> = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
     let conditions = conditions(c, gateway.object, &before, own);
     let mut status = json!({"addresses": addresses, "conditions": conditions, "listeners": listeners});
     // Older CRDs have neither field, and would prune this one from every write.
     if !gateway.object.json["spec"]["allowedListeners"].is_null() {
-        let sets = all.iter().filter(|one| one.is_set() && std::ptr::eq(one.gateway, gateway.object));
+        let sets = all.iter().filter(|other| other.is_set() && std::ptr::eq(other.gateway, gateway.object));
         status["attachedListenerSets"] = sets.filter(|set| has_listener(set)).count().into();
     }
     status
 }
 
 fn has_listener(gateway: &Gateway<'_>) -> bool {
-    gateway.listeners.iter().any(|one| one.accepted().is_ok())
+    gateway.listeners.iter().any(|listener| listener.accepted().is_ok())
 }
 
 fn accepted(gateway: &Gateway<'_>) -> Value {
-    let rejected = gateway.listeners.iter().filter(|one| one.accepted().is_err());
-    let rejected: Vec<_> = rejected.map(|one| str_at(one.spec, &["name"])).collect();
+    let rejected = gateway.listeners.iter().filter(|listener| listener.accepted().is_err());
+    let rejected: Vec<_> = rejected.map(|listener| str_at(listener.spec, &["name"])).collect();
     let message = format!("not served: {}", rejected.join(", "));
     match gateway.accepted.is_err() || rejected.is_empty() {
         true => verdict_condition("Accepted", &gateway.accepted),
@@ -103,7 +107,7 @@ fn addresses(ports: &BTreeSet<Socket>, nodes: &Nodes) -> Vec<IpAddr> {
 fn programmed(gateway: &Gateway<'_>, addresses: &[IpAddr]) -> Verdict {
     let message = "no node serves it; see the conditions of its listeners";
     match (gateway.settings.addresses.iter().find(|ip| !addresses.contains(ip)), &gateway.accepted) {
-        (_, Err(why)) if gateway.is_set() => Err(why.clone()),
+        (_, Err(error)) if gateway.is_set() => Err(error.clone()),
         _ if !has_listener(gateway) => fault(if gateway.is_set() { "ListenersNotValid" } else { "Invalid" }, message),
         (Some(ip), _) => {
             let reason = if gateway.is_set() { "ParentNotProgrammed" } else { "AddressNotUsable" };
@@ -125,15 +129,19 @@ fn usable(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
 fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
     let named = gateway.settings.client_secret.clone().transpose()?;
     named.map_or(Ok(()), |secret| usable(&secret, nodes, "InvalidClientCertificateRef"))?;
-    match gateway.listeners.iter().find(|one| on_nodes(one, nodes).1.is_err()) {
-        Some(one) => fault("ListenersNotResolved", format!("see the listener {}", str_at(one.spec, &["name"]))),
+    match gateway.listeners.iter().find(|listener| on_nodes(listener, nodes).1.is_err()) {
+        Some(listener) => {
+            fault("ListenersNotResolved", format!("see the listener {}", str_at(listener.spec, &["name"])))
+        }
         None => Ok(()),
     }
 }
 
 fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'_>, nodes: &Nodes) -> Value {
-    let (name, before) = (&listener.spec["name"], list_at(&gateway.object.json, &["status", "listeners"]));
+    let name = &listener.spec["name"];
+    let before = list_at(&gateway.object.json, &["status", "listeners"]);
     let before = before.iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
+
     let (programmed, resolved) = on_nodes(listener, nodes);
     let conflicted = match &listener.served {
         Err(Fault { reason, message }) if reason.ends_with("Conflict") => {
@@ -148,6 +156,7 @@ fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'
         verdict_condition("ResolvedRefs", &resolved),
         conflicted,
     ];
+
     let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
     let conditions = conditions(c, gateway.object, before, own);
     json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
@@ -160,7 +169,7 @@ fn on_nodes(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict
     };
     let secrets = || served.secrets.iter().map(|secret| usable(secret, nodes, "InvalidCertificateRef"));
     let socket = served.socket();
-    let programmed = if served.protocol.terminates_tls() && secrets().all(|one| one.is_err()) {
+    let programmed = if served.protocol.terminates_tls() && secrets().all(|secret| secret.is_err()) {
         fault("Invalid", "it has no certificate")
     } else if nodes.iter().any(|(_, node)| node.ports.contains(&socket)) {
         Ok(socket)

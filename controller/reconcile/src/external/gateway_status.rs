@@ -62,12 +62,14 @@ impl Controller for Gateways {
                 conditions(c, object, &object.json["status"], vec![verdict_condition("Accepted", &accepted)]);
             plan.actions.extend(status_update(object, json!({"conditions": conditions})));
         }
+
         if !gateways.is_empty() && !c.liveness.is_partitioned() {
             let nodes = gateway_programmed::reports(c);
-            let status = |one| gateway_programmed::status(c, one, &gateways, &nodes);
-            plan.actions.extend(gateways.iter().filter_map(|one| status_update(one.object, status(one))));
+            let status = |gateway| gateway_programmed::status(c, gateway, &gateways, &nodes);
+            plan.actions.extend(gateways.iter().filter_map(|gateway| status_update(gateway.object, status(gateway))));
             plan.actions.extend(host_conflict_events(c.view, &gateways, &routes));
         }
+
         plan.actions.extend(routes.iter().filter_map(|route| status_update(route.object, route_status(c, route)?)));
         let policies = c.view.backend_tls_policies.values();
         plan.actions.extend(policies.filter_map(|policy| status_update(policy, policy_status(c, policy, &routes)?)));
@@ -89,12 +91,14 @@ fn parent_statuses(
     own: Vec<(Value, [Verdict; 2])>,
 ) -> Option<Value> {
     let before = list_at(&object.json["status"], &[field]).iter();
-    let (had, others): (Vec<_>, Vec<_>) = before.partition(|one| one["controllerName"] == CONTROLLER);
+    let (had, others): (Vec<_>, Vec<_>) = before.partition(|entry| entry["controllerName"] == CONTROLLER);
+
     let has = own.iter().map(|(above, [accepted, resolved])| {
         let before = had.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
         let own = vec![verdict_condition("Accepted", accepted), verdict_condition("ResolvedRefs", resolved)];
         json!({reference: above, "controllerName": CONTROLLER, "conditions": conditions(c, object, before, own)})
     });
+
     let capacity = if field == "ancestors" { ANCESTORS_MAX.saturating_sub(others.len()) } else { usize::MAX };
     let has: Vec<_> = has.take(capacity).collect();
     has.iter().ne(had).then(|| json!({field: others.into_iter().chain(&has).collect::<Vec<_>>()}))
@@ -107,8 +111,10 @@ fn route_status(c: &Context<'_>, route: &Route<'_>) -> Option<Value> {
 
 /// A policy has a status entry for each Gateway with a route to one of its Services.
 fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
-    let (mut ancestors, mut resolved) = (BTreeMap::<&Key, Verdict>::new(), Ok(()));
+    let mut ancestors = BTreeMap::<&Key, Verdict>::new();
+    let mut resolved = Ok(());
     let is_valid = policies::backend_tls(c.view, policy, &mut resolved).map(drop);
+
     for (service, section) in policies::targets(policy) {
         let holds = policies::check_effective(c.view, policy, &service, section);
         for gateway in routes.iter().filter(|route| route.services.contains(&service)).flat_map(|route| &route.gateways)
@@ -117,6 +123,7 @@ fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Op
             *accepted = accepted.clone().and(holds.clone());
         }
     }
+
     let own = ancestors.into_iter().map(|(key, holds)| {
         let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
         (gateway, [holds.and(is_valid.clone()), resolved.clone()])
@@ -128,8 +135,11 @@ fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Op
 fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Action> {
     let ports: BTreeSet<_> = view.nodes.values().flat_map(|node| ingress::ports(node)).collect();
     let mut named = claims::of_gateways(gateways, routes);
-    named.retain(|one| one.port.is_some_and(|port| ports.contains(&port)));
-    let (ingresses, mut warned, mut actions) = (claims::of_ingresses(view), BTreeSet::new(), Vec::new());
+    named.retain(|claim| claim.port.is_some_and(|port| ports.contains(&port)));
+    let ingresses = claims::of_ingresses(view);
+
+    let mut warned = BTreeSet::new();
+    let mut actions = Vec::new();
     let pairs =
         covered(&named, &ingresses).into_iter().chain(covered(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
     for (gateway, ingress) in pairs {

@@ -21,6 +21,7 @@ pub type Problem = (&'static str, String);
 pub fn missing_class(view: &View, ingress: &Ingress) -> Option<Problem> {
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
     let mut annotations = view.ingress_classes.values().flat_map(|class| &class.metadata.annotations);
+
     let message = match class_of(ingress) {
         _ if balancer.is_some_and(|addresses| !addresses.is_empty()) => return None,
         name if view.disabled.ingress => {
@@ -35,6 +36,7 @@ pub fn missing_class(view: &View, ingress: &Ingress) -> Option<Problem> {
         Some(name) => format!("IngressClass {:?} does not exist", name.chars().take(253).collect::<String>()),
         None => "the Ingress has no class and no IngressClass is the default".into(),
     };
+
     let advice = format!(
         "to have Skiff serve it, set ingressClassName to {CLASS}, or create the IngressClass with spec.controller {CONTROLLER}"
     );
@@ -46,20 +48,25 @@ pub fn of_served(view: &View, key: &Key, ingress: &Ingress) -> Vec<Problem> {
     let settings = harmless::settings(view, &key.namespace, ingress);
     let reports = view.nodes.values().filter_map(|node| condition(node, READY)?.message.as_deref());
     let reports: Vec<_> = reports.collect::<BTreeSet<_>>().into_iter().map(Report::read).collect();
-    let mut all: Vec<Problem> =
+
+    let mut problems: Vec<Problem> =
         settings.ignored.iter().take(IGNORED_MAX).map(|m| ("AnnotationIgnored", m.clone())).collect();
     let mut add = |reason, messages: Vec<String>| {
-        all.extend(messages.into_iter().collect::<BTreeSet<_>>().into_iter().take(EVENTS_MAX).map(|m| (reason, m)));
+        problems
+            .extend(messages.into_iter().collect::<BTreeSet<_>>().into_iter().take(EVENTS_MAX).map(|m| (reason, m)));
     };
+
     add("RestrictionNotEnforced", settings.denial.iter().map(|denial| denial.message.clone()).collect());
     let of_path = |(_, path): (_, &HTTPIngressPath)| settings.path_problem(path.path.as_deref()?, &path.path_type);
     add("PathNotServed", paths(ingress).filter_map(of_path).collect());
-    add("BackendNotServed", backends(ingress).filter_map(|one| backend(view, &key.namespace, one)).collect());
+    add("BackendNotServed", backends(ingress).filter_map(|wanted| backend(view, &key.namespace, wanted)).collect());
     add("CanaryNotServed", canary(view, key, ingress, &settings));
     add("TLSNotServed", tls(key, ingress, &reports));
+
     let is_missing = |name: &str| view.secrets.get(&Key::new(&key.namespace, name)).is_none();
     let missing = |name| format!("Secret {name:?} with a certificate not found: its hosts are not served over https");
     add("SecretMissing", secrets(ingress).filter(|name| is_missing(name)).map(missing).collect());
+
     let access = &settings.behavior.access;
     if let Some(name) = access.basic.as_ref().map(|basic| &basic.secret) {
         if is_missing(name) {
@@ -69,12 +76,14 @@ pub fn of_served(view: &View, key: &Key, ingress: &Ingress) -> Vec<Problem> {
             add("PasswordsUnusable", vec![format!("Secret {name:?} has no users, or an unsupported hash; {advice}")]);
         }
     }
+
     if let Some((namespace, name)) = access.external.as_ref().and_then(|external| external.url.service())
         && view.services.get(&Key::new(namespace, name)).is_none()
     {
         add("BackendNotServed", vec![format!("Service {namespace}/{name} of auth-url not found: requests get 500")]);
     }
-    all
+
+    problems
 }
 
 fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
@@ -91,17 +100,20 @@ fn backend(view: &View, namespace: &str, backend: &IngressBackend) -> Option<Str
     let Some(wanted) = &backend.service else {
         return Some("a backend is a resource, which Skiff cannot serve; name a Service instead".into());
     };
-    let (name, port) = (&wanted.name, wanted.port.clone().unwrap_or_default());
-    let is_meant = |one: &ServicePort| {
-        one.protocol.as_deref().unwrap_or("TCP") == "TCP"
-            && port.number.map_or(one.name == port.name, |number| number == one.port)
+    let name = &wanted.name;
+    let port = wanted.port.clone().unwrap_or_default();
+
+    let is_wanted = |offered: &ServicePort| {
+        offered.protocol.as_deref().unwrap_or("TCP") == "TCP"
+            && port.number.map_or(offered.name == port.name, |number| number == offered.port)
     };
+
     let problem = match view.services.get(&Key::new(namespace, name)).and_then(|service| service.spec.as_ref()) {
         None => "does not exist".into(),
         Some(spec) if spec.type_.as_deref() == Some("ExternalName") => {
             "has the type ExternalName; use a Service without a selector, and an EndpointSlice".into()
         }
-        Some(spec) if spec.ports.iter().flatten().any(is_meant) => return None,
+        Some(spec) if spec.ports.iter().flatten().any(is_wanted) => return None,
         Some(_) => format!("has no TCP port {}", port.number.map(|n| n.to_string()).or(port.name).unwrap_or_default()),
     };
     Some(format!("requests for Service {name:?} get 503, because it {problem}"))
@@ -112,13 +124,16 @@ fn canary(view: &View, key: &Key, ingress: &Ingress, settings: &Settings) -> Vec
         let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend).map(|_| None);
         paths(ingress).map(|(host, path)| Some((host, path.path.as_deref().unwrap_or("/")))).chain(default)
     }
+
     if settings.canary.is_none() {
         return Vec::new();
     }
+
     let siblings = view.served_ingresses().filter(|(other, _)| other.namespace == key.namespace);
     let accepting = siblings
         .filter(|(_, main)| Settings::of(&key.namespace, main.metadata.annotations.as_ref()).accepts_canary(settings));
     let served: BTreeSet<_> = accepting.flat_map(|(_, main)| routes(main)).collect();
+
     let message = |route: Option<(&str, &str)>| {
         let route = route.map_or("the default backend".into(), |(host, path)| format!("{:?}", format!("{host}{path}")));
         format!(
@@ -129,24 +144,29 @@ fn canary(view: &View, key: &Key, ingress: &Ingress, settings: &Settings) -> Vec
 }
 
 fn tls(key: &Key, ingress: &Ingress, reports: &[Report]) -> Vec<String> {
-    let (hosts, mut all) = (claims::hosts(ingress), Vec::new());
+    let hosts = claims::hosts(ingress);
+    let mut messages = Vec::new();
     let is_under = |host: &str, wildcard: &str| host.find('.').map(|at| &host[at..]) == wildcard.strip_prefix('*');
+
     for entry in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         match entry.secret_name.as_deref().filter(|name| !name.is_empty()) {
-            None => all.push(
+            None => messages.push(
                 "a tls entry has no secretName and Skiff has no default certificate, so https fails unless another Ingress of this namespace has one for the host; name a Secret, or remove the entry".into(),
             ),
-            Some(name) if reports.iter().any(|one| one.unusable.contains(&format!("{}/{name}", key.namespace))) => {
-                all.push(format!(
+            Some(name) if reports.iter().any(|report| report.unusable.contains(&format!("{}/{name}", key.namespace))) => {
+                messages.push(format!(
                     "Secret {name:?} has no usable certificate, so https fails: tls.crt and tls.key must be matching PEM, with an RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key"
                 ));
             }
             Some(_) => {}
         }
+
         let is_used =
             |name: &&String| hosts.iter().any(|host| host == name || (host.contains('.') && is_under(host, name)));
         let unused = entry.hosts.iter().flatten().filter(|name| !is_used(name));
-        all.extend(unused.map(|name| format!("tls host {name:?} is not served over https; add a rule with that host")));
+        messages.extend(
+            unused.map(|name| format!("tls host {name:?} is not served over https; add a rule with that host")),
+        );
     }
-    all
+    messages
 }

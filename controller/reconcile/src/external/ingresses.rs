@@ -40,10 +40,12 @@ impl Controller for Ingresses {
                 let serving = view.nodes.values().filter(|node| is_true(node, "Ready") && is_true(node, READY));
                 let listed =
                     serving.filter(|node| !ports(node).is_empty()).flat_map(|node| addresses(node)).count().max(1);
+
                 let uses = |key: &Key, ingress: &Ingress| {
                     let mut services = backends(ingress).flat_map(|backend| &backend.service);
                     key.namespace == change.key.namespace && services.any(|service| service.name == change.key.name)
                 };
+
                 let waiting = view.served_ingresses();
                 let waiting =
                     waiting.filter(|(key, ingress)| status_addresses(ingress).len() < listed || uses(key, ingress));
@@ -54,10 +56,9 @@ impl Controller for Ingresses {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        let own = view
-            .ingresses
-            .iter()
-            .filter(|(_, one)| view.is_served(one) || has_own_address(one) || missing_class(view, one).is_some());
+        let own = view.ingresses.iter().filter(|(_, ingress)| {
+            view.is_served(ingress) || has_own_address(ingress) || missing_class(view, ingress).is_some()
+        });
         own.map(|(key, _)| key.clone()).collect()
     }
 
@@ -75,7 +76,7 @@ impl Controller for Ingresses {
             return plan;
         }
         let taken = grants(c.view, BTreeSet::new()).ingresses;
-        let is_taken = |port: &u16| taken.iter().any(|one| one.port.1 == i32::from(*port));
+        let is_taken = |port: &u16| taken.iter().any(|conflict| conflict.port.1 == i32::from(*port));
         let nodes = serving_nodes(c)
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));

@@ -81,8 +81,9 @@ fn with_virtual_ip<'n>(
 /// The node's first internal address of each IP family.
 fn addresses(node: &Node) -> Vec<String> {
     let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    let first = |is_ipv6| all().find(|one| one.type_ == "InternalIP" && one.address.contains(':') == is_ipv6);
-    [false, true].into_iter().filter_map(first).map(|one| one.address.clone()).collect()
+    let first =
+        |is_ipv6| all().find(|address| address.type_ == "InternalIP" && address.address.contains(':') == is_ipv6);
+    [false, true].into_iter().filter_map(first).map(|address| address.address.clone()).collect()
 }
 
 fn is_local(service: &Service) -> bool {
@@ -91,7 +92,7 @@ fn is_local(service: &Service) -> bool {
 
 fn nodes_with_pods(view: &View, service: &Key) -> BTreeSet<String> {
     let endpoints = view.slices_of(service).into_iter().flat_map(|slice| slice.read().endpoints.unwrap_or_default());
-    let ready =
-        endpoints.filter(|one| one.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
+    let ready = endpoints
+        .filter(|endpoint| endpoint.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
     ready.filter_map(|endpoint| endpoint.node_name).collect()
 }

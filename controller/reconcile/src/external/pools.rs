@@ -21,6 +21,7 @@ pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
     if services.is_empty() {
         return;
     }
+
     services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
     let mut free: BTreeSet<IpAddr> = c.settings.balancer_pool.iter().copied().collect();
     free.retain(|ip| Some(*ip) != c.settings.virtual_ip);
@@ -29,18 +30,21 @@ pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
     for ip in c.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
         free.remove(&ip);
     }
+
     let mut nodes: BTreeMap<&str, Candidate> = BTreeMap::new();
     for (ip, node) in serving_nodes(c) {
         nodes.entry(node.metadata.name.as_deref().unwrap_or_default()).or_default().families.push(ip.contains(':'));
     }
     for name in services.iter().filter_map(|(_, service)| announcer(service)) {
-        nodes.entry(name).and_modify(|place| place.services += 1);
+        nodes.entry(name).and_modify(|candidate| candidate.services += 1);
     }
+
     for ((key, service), mut ips) in services.into_iter().zip(kept) {
         let failure = allocate_missing(service, &mut ips, &mut free);
         let node = failure
             .filter(|_| ips.is_empty())
             .map_or_else(|| choose_announcer(c, (key, service), &ips, &mut nodes), Err);
+
         let changed = with_status(c, service, &ips, node);
         if changed.status != service.status {
             let resource = Resource::new("", "v1", "services");
@@ -104,19 +108,21 @@ fn choose_announcer(
     nodes: &mut BTreeMap<&str, Candidate>,
 ) -> Result<String, Failure> {
     let with_pods = is_local(service).then(|| nodes_with_pods(c.view, key));
-    let fitting = nodes.iter_mut().filter(|(name, place)| {
-        ips.iter().all(|ip| place.families.contains(&ip.is_ipv6()))
+    let fitting = nodes.iter_mut().filter(|(name, candidate)| {
+        ips.iter().all(|ip| candidate.families.contains(&ip.is_ipv6()))
             && with_pods.as_ref().is_none_or(|with| with.contains(**name))
     });
+
     let is_new = |name: &str| announcer(service) != Some(name);
-    let Some((name, place)) = fitting.min_by_key(|(name, place)| (is_new(name), place.services)) else {
+    let Some((name, candidate)) = fitting.min_by_key(|(name, candidate)| (is_new(name), candidate.services)) else {
         let pods = if with_pods.is_some() { " and one of its ready pods" } else { "" };
         return Err((
             "NoNode",
             format!("no node that accepts external traffic has addresses of the Service's IP families{pods}"),
         ));
     };
-    place.services += usize::from(is_new(name));
+
+    candidate.services += usize::from(is_new(name));
     Ok((*name).to_owned())
 }
 
@@ -124,6 +130,7 @@ fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<
     let mut changed = service.clone();
     changed.metadata.managed_fields = None;
     let status = changed.status.get_or_insert_default();
+
     let place = |ip: &IpAddr| LoadBalancerIngress {
         ip: Some(ip.to_string()),
         ip_mode: Some("VIP".into()),
@@ -131,16 +138,17 @@ fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<
     };
     status.load_balancer =
         Some(LoadBalancerStatus { ingress: (!ips.is_empty()).then(|| ips.iter().map(place).collect()) });
-    let (is, (reason, message)) = node.map_or_else(|failure| ("False", failure), |name| ("True", ("ByNode", name)));
+
+    let (condition_status, (reason, message)) =
+        node.map_or_else(|failure| ("False", failure), |name| ("True", ("ByNode", name)));
     let conditions = status.conditions.get_or_insert_default();
-    let mut ours = conditions.iter().filter(|one| one.type_ == ANNOUNCED);
-    if ours.next().is_none_or(|one| one.status != is || one.message != message) {
-        conditions.retain(|one| one.type_ != ANNOUNCED);
-        let (type_, status, reason) = (ANNOUNCED.into(), is.into(), reason.into());
+    let mut ours = conditions.iter().filter(|condition| condition.type_ == ANNOUNCED);
+    if ours.next().is_none_or(|condition| condition.status != condition_status || condition.message != message) {
+        conditions.retain(|condition| condition.type_ != ANNOUNCED);
         conditions.push(Condition {
-            type_,
-            status,
-            reason,
+            type_: ANNOUNCED.into(),
+            status: condition_status.into(),
+            reason: reason.into(),
             message,
             last_transition_time: Time(c.now),
             observed_generation: None,

@@ -120,8 +120,11 @@ pub fn ports(service: &Service) -> Vec<PortStatus> {
 /// Whether a Service's status already grants all its current ports.
 pub fn has_its_ports(service: &Service) -> bool {
     let has = ingress_points(service).first().and_then(|first| first.ports.as_ref());
-    let has: Option<BTreeSet<_>> = has.map(|all| all.iter().map(|one| (one.port, &one.protocol, &one.error)).collect());
-    has.is_some_and(|has| ports(service).iter().all(|one| has.contains(&(one.port, &one.protocol, &one.error))))
+    let has: Option<BTreeSet<_>> =
+        has.map(|all| all.iter().map(|status| (status.port, &status.protocol, &status.error)).collect());
+    has.is_some_and(|has| {
+        ports(service).iter().all(|status| has.contains(&(status.port, &status.protocol, &status.error)))
+    })
 }
 
 fn owner(all: &BTreeMap<Port, Holder>, port: &Port) -> Option<PortConflict> {
@@ -167,7 +170,8 @@ fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, Holder)> {
 fn ports_of_ingresses(view: &View) -> Vec<Port> {
     let nodes = view.served_ingresses().next().into_iter().flat_map(|_| view.nodes.values());
     let numbers: BTreeSet<u16> = nodes.flat_map(|node| ingress::ports(node)).collect();
-    let (all, reserved) = (numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port))), reserved(view));
+    let all = numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port)));
+    let reserved = reserved(view);
     all.filter(|port| owner(&reserved, port).is_none()).collect()
 }
 
@@ -182,32 +186,37 @@ pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict>
     all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), Holder::Cluster("the nodes' DNS"))));
     for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)) {
         let had = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
-        all.extend(had.map(|one| ((one.protocol.clone(), one.port), Holder::Service(key.clone()))));
+        all.extend(had.map(|status| ((status.protocol.clone(), status.port), Holder::Service(key.clone()))));
     }
-    move |one| owner(&all, &(one.protocol().into(), one.port.into()))
+    move |socket| owner(&all, &(socket.protocol().into(), socket.port.into()))
 }
 
 /// Computes port ownership from the view and the ports of `gateways`.
 pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
-    let mut all = reserved(view);
+    let mut holders = reserved(view);
     let mut services: Vec<_> =
         view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)).collect();
     let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
     services.sort_by_cached_key(|(key, service)| (!has_its_ports(service), created(service), (*key).clone()));
+
     let waiting = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));
-    let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut all, service)).collect();
+    let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut holders, service)).collect();
+
     // Ingresses rank after Services that already have their ports, and before pending ones.
     let ingresses = ports_of_ingresses(view).into_iter();
     let ingresses = ingresses
-        .filter_map(|port| take(&mut all, &[port], &Holder::Cluster("the cluster's Ingresses")).err())
+        .filter_map(|port| take(&mut holders, &[port], &Holder::Cluster("the cluster's Ingresses")).err())
         .collect();
+
     if !waiting.is_empty() {
-        let gateways =
-            gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), Holder::Cluster("a Gateway")));
+        let gateways = gateways
+            .into_iter()
+            .map(|socket| ((socket.protocol().into(), socket.port.into()), Holder::Cluster("a Gateway")));
         for (port, by) in gateways.chain(ports_of_pods(view)) {
-            all.entry(port).or_insert(by);
+            holders.entry(port).or_insert(by);
         }
     }
-    granted.extend(waiting.into_iter().map(|service| grant(&mut all, service)));
+    granted.extend(waiting.into_iter().map(|service| grant(&mut holders, service)));
+
     Grants { services: granted, ingresses }
 }

@@ -187,7 +187,8 @@ fn denies_all(ingress: &Ingress) -> bool {
 
 fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
     let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-    let covering = entries.filter(|tls| tls.hosts.as_ref().is_none_or(|all| all.iter().any(|one| covers(one, host))));
+    let covering =
+        entries.filter(|tls| tls.hosts.as_ref().is_none_or(|all| all.iter().any(|pattern| covers(pattern, host))));
     let names = covering.filter_map(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty());
     names.map(|name| Key::new(namespace, name)).collect()
 }
@@ -247,9 +248,11 @@ fn add_routes(sites: &mut BTreeMap<Key, Site>, view: &View) {
         });
 
         for (attachment, host) in served.attachments.iter().flat_map(|to| to.hosts.iter().map(move |host| (to, host))) {
-            let listener =
-                listeners.iter().find(|one| one.port == attachment.port && one.host == attachment.listener_host);
-            let secrets = listener.iter().flat_map(|one| &one.secrets).filter_map(|secret| secret.split_once('/'));
+            let listener = listeners
+                .iter()
+                .find(|listener| listener.port == attachment.port && listener.host == attachment.listener_host);
+            let secrets =
+                listener.iter().flat_map(|listener| &listener.secrets).filter_map(|secret| secret.split_once('/'));
 
             let name = if host.is_empty() { &own_name } else { host };
             let site = sites.entry(Key::new(&identity.key.namespace, name)).or_default();
@@ -350,14 +353,14 @@ fn external_ips(service: &Service) -> impl Iterator<Item = &String> {
 }
 
 fn on_external_ip(view: &View, (key, service): (&Key, &Service), port: &ServicePort) -> Option<Site> {
-    let judged: Vec<_> = external_ips(service).map(|ip| (ip, external_ip_obstacle(view, key, ip, port))).collect();
-    let served = judged.iter().find(|(_, obstacle)| obstacle.is_none());
-    let (ip, _) = served.or(judged.first())?;
+    let evaluated: Vec<_> = external_ips(service).map(|ip| (ip, external_ip_obstacle(view, key, ip, port))).collect();
+    let served = evaluated.iter().find(|(_, obstacle)| obstacle.is_none());
+    let (ip, _) = served.or(evaluated.first())?;
 
     Some(Site {
         address: with_port(ip, port.port.try_into().ok()?),
         clients: outside_clients(service),
-        obstacle: judged.iter().find_map(|(_, obstacle)| obstacle.clone()),
+        obstacle: evaluated.iter().find_map(|(_, obstacle)| obstacle.clone()),
         has_open_rule: served.is_some(),
         ..Site::default()
     })

@@ -32,7 +32,8 @@ pub struct EtcdApi {
 
 impl EtcdApi {
     pub fn new(store: Store, settings: EtcdSettings) -> Self {
-        let (cluster_id, member_id) = (store.cluster_id(), store.id());
+        let cluster_id = store.cluster_id();
+        let member_id = store.id();
         EtcdApi { store, settings, cluster_id, member_id }
     }
 

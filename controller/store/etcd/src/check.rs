@@ -40,21 +40,23 @@ pub fn txn(t: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
     changes(&t.failure).map(|_| ())
 }
 
-fn shape(t: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
+fn shape(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
     use pb::request_op::Request;
-    let used = t.compare.len().max(t.success.len()).max(t.failure.len());
-    if used > ops_max {
+
+    let op_count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    if op_count > ops_max {
         return Err(error::too_many_ops());
     }
-    if t.compare.iter().any(|c| c.key.is_empty()) {
+    if txn.compare.iter().any(|c| c.key.is_empty()) {
         return Err(error::empty_key());
     }
-    for op in t.success.iter().chain(&t.failure) {
+
+    for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
             Some(Request::RequestRange(r)) => range(r)?,
             Some(Request::RequestPut(p)) => put(p)?,
             Some(Request::RequestDeleteRange(d)) => delete(d)?,
-            Some(Request::RequestTxn(t)) => shape(t, ops_max - used)?,
+            Some(Request::RequestTxn(txn)) => shape(txn, ops_max - op_count)?,
             // etcd reports an empty operation as a missing key.
             None => return Err(error::key_not_found()),
         }
@@ -72,26 +74,30 @@ struct Changes {
 /// Rejects a branch that could change a key twice.
 fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
     use pb::request_op::Request;
+
     let mut all = Changes::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(d)) = &op.request {
             all.deletes.push(KeyRange { start: d.key.clone(), end: d.range_end.clone() });
         }
     }
+
     for op in ops {
         if let Some(Request::RequestTxn(t)) = &op.request {
-            let (mut inner, other) = (changes(&t.success)?, changes(&t.failure)?);
+            let mut inner = changes(&t.success)?;
+            let other = changes(&t.failure)?;
             inner.puts.extend(other.puts);
             inner.deletes.extend(other.deletes);
-            let twice = inner.puts.iter().any(|key| all.puts.contains(key) || covered(&all.deletes, key))
+            let has_duplicate = inner.puts.iter().any(|key| all.puts.contains(key) || covered(&all.deletes, key))
                 || all.puts.iter().any(|key| covered(&inner.deletes, key));
-            if twice {
+            if has_duplicate {
                 return Err(error::duplicate_key());
             }
             all.puts.extend(inner.puts);
             all.deletes.extend(inner.deletes);
         }
     }
+
     for op in ops {
         if let Some(Request::RequestPut(p)) = &op.request
             && (covered(&all.deletes, &p.key) || !all.puts.insert(p.key.clone()))

@@ -25,6 +25,7 @@ pub fn range(r: pb::RangeRequest) -> RangeRequest {
     let target = r.sort_target();
     // A sort by anything but the key is ascending by default.
     let descending = r.sort_order() == pb::range_request::SortOrder::Descend;
+
     RangeRequest {
         range: KeyRange { start: r.key, end: r.range_end },
         limit: r.limit.max(0) as usize,
@@ -83,16 +84,18 @@ fn op(op: pb::RequestOp) -> Option<Op> {
     })
 }
 
-fn compare(c: pb::Compare) -> Compare {
+fn compare(compare: pb::Compare) -> Compare {
     use pb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
-    let op = match c.result() {
+
+    let op = match compare.result() {
         CompareResult::Equal => CompareOp::Equal,
         CompareResult::Greater => CompareOp::Greater,
         CompareResult::Less => CompareOp::Less,
         CompareResult::NotEqual => CompareOp::NotEqual,
     };
+
     // A number that is 0 or an empty value may be left out on the wire.
-    let number = match c.target_union {
+    let number = match compare.target_union {
         Some(
             TargetUnion::Version(n)
             | TargetUnion::CreateRevision(n)
@@ -101,17 +104,18 @@ fn compare(c: pb::Compare) -> Compare {
         ) => n,
         _ => 0,
     };
-    let target = match c.target() {
+
+    let target = match compare.target() {
         Target::Version => CompareTarget::Version(number as u64),
         Target::Create => CompareTarget::CreateRevision(number as u64),
         Target::Mod => CompareTarget::ModRevision(number as u64),
         Target::Lease => CompareTarget::Lease(number),
-        Target::Value => match c.target_union {
+        Target::Value => match compare.target_union {
             Some(TargetUnion::Value(value)) => CompareTarget::Value(value),
             _ => CompareTarget::Value(Default::default()),
         },
     };
-    Compare { range: KeyRange { start: c.key, end: c.range_end }, op, target }
+    Compare { range: KeyRange { start: compare.key, end: compare.range_end }, op, target }
 }
 
 impl EtcdApi {

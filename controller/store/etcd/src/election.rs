@@ -36,6 +36,7 @@ impl EtcdApi {
                 }
                 last_sent = Some(kv);
             }
+
             let request = WatchRequest { range: KeyRange::prefix(prefix(name)), start_revision: revision + 1 };
             let Ok(mut watch) = self.store.watch(request).await else {
                 return drop(responses.send(Err(error::stopped())).await);
@@ -84,7 +85,8 @@ impl pb::election_server::Election for EtcdApi {
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let (responses, stream) = mpsc::channel(16);
-        let (api, name) = (self.clone(), request.into_inner().name);
+        let api = self.clone();
+        let name = request.into_inner().name;
         tokio::spawn(async move { api.observe_leaders(&name, &responses).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }

@@ -58,7 +58,8 @@ impl pb::health_server::Health for EtcdApi {
         let (responses, stream) = mpsc::channel(4);
         let api = self.clone();
         tokio::spawn(async move {
-            let (mut leadership, mut failure) = (api.store.leadership(), api.store.failure());
+            let mut leadership = api.store.leadership();
+            let mut failure = api.store.failure();
             let mut last_sent = None;
             loop {
                 let now = api.serving();
@@ -68,6 +69,7 @@ impl pb::health_server::Health for EtcdApi {
                         return;
                     }
                 }
+
                 tokio::select! {
                     changed = leadership.changed() => if changed.is_err() { return },
                     changed = failure.changed() => if changed.is_err() { return },
@@ -75,6 +77,7 @@ impl pb::health_server::Health for EtcdApi {
                 }
             }
         });
+
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

@@ -52,9 +52,11 @@ impl<S> AuthorityFixer<S> {
                 // This is HTTP/1.
                 self.done = true;
             } else if self.held.len() >= PREFACE {
-                (self.begun, self.ready) = (true, PREFACE);
+                self.begun = true;
+                self.ready = PREFACE;
             }
         }
+
         while self.begun && !self.done {
             let Some(frame) = self.held.get(self.ready..).filter(|f| f.len() >= FRAME_HEADER) else { break };
             let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
@@ -72,8 +74,10 @@ impl<S> AuthorityFixer<S> {
                 break;
             }
         }
+
         if self.done || self.held.len() > 2 * HOLD_MAX {
-            (self.done, self.ready) = (true, self.held.len());
+            self.done = true;
+            self.ready = self.held.len();
         }
     }
 }
@@ -88,20 +92,21 @@ fn without_scheme(frame: &[u8]) -> Option<Vec<u8>> {
     if flags & FLAG_PRIORITY != 0 {
         at += 5;
     }
+
     while at < frame.len() {
         let first = frame[at];
         // Indexed field; table size update; literal with indexing; literal without indexing.
-        let (name, next, literal) = match first {
-            b if b & 0x80 != 0 => (number(frame, at, 7)?, false, false),
-            b if b & 0xe0 == 0x20 => (number(frame, at, 5)?, false, false),
-            b if b & 0xc0 == 0x40 => (number(frame, at, 6)?, true, true),
-            _ => (number(frame, at, 4)?, true, true),
+        let ((index, after), is_literal) = match first {
+            b if b & 0x80 != 0 => (number(frame, at, 7)?, false),
+            b if b & 0xe0 == 0x20 => (number(frame, at, 5)?, false),
+            b if b & 0xc0 == 0x40 => (number(frame, at, 6)?, true),
+            _ => (number(frame, at, 4)?, true),
         };
-        let (index, after) = name;
         at = after;
-        if !(next && literal) {
+        if !is_literal {
             continue;
         }
+
         if index == 0 {
             at = string(frame, at)?.2;
         }
@@ -171,15 +176,19 @@ fn cut_scheme(value: &[u8]) -> Option<Vec<u8>> {
 
 /// Huffman-decodes a string of address characters. Returns `None` for any other.
 fn decode(coded: &[u8]) -> Option<Vec<u8>> {
-    let (mut text, mut bits, mut count) = (Vec::new(), 0u32, 0u32);
+    let mut text = Vec::new();
+    let mut bits = 0u32;
+    let mut count = 0u32;
     let next = |bits: u32, count: u32| {
         HUFFMAN_CODE.iter().filter(|(len, ..)| *len <= count).find_map(|(len, first, characters)| {
             let at = (bits >> (count - len)).checked_sub(*first)?;
             characters.get(at as usize).map(|character| (*len, *character))
         })
     };
+
     for byte in coded {
-        (bits, count) = (bits << 8 | u32::from(*byte), count + 8);
+        bits = bits << 8 | u32::from(*byte);
+        count += 8;
         while let Some((len, character)) = next(bits, count) {
             text.push(character);
             count -= len;
@@ -189,6 +198,7 @@ fn decode(coded: &[u8]) -> Option<Vec<u8>> {
             return None;
         }
     }
+
     // Less than a byte of ones is padding.
     (count < 8 && bits == (1 << count) - 1).then_some(text)
 }
@@ -207,6 +217,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
             if this.done {
                 return Pin::new(&mut this.inner).poll_read(context, buffer);
             }
+
             let mut bytes = [0; 4096];
             let mut read = ReadBuf::new(&mut bytes);
             ready!(Pin::new(&mut this.inner).poll_read(context, &mut read))?;
@@ -218,6 +229,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
                 }
                 continue;
             }
+
             this.held.extend_from_slice(read.filled());
             this.scan();
         }

@@ -44,6 +44,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let mut requests = request.into_inner();
         let (responses, stream) = mpsc::channel(16);
         let api = self.clone();
+
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let id = request.id;
@@ -60,6 +61,7 @@ impl pb::lease_server::Lease for EtcdApi {
                 }
             }
         });
+
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -76,6 +78,7 @@ impl pb::lease_server::Lease for EtcdApi {
             }
             Err(e) => return Err(error::status(e)),
         };
+
         let keys = if keys { self.store.lease_keys(id).await.map_err(error::status)? } else { Vec::new() };
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: self.header(),

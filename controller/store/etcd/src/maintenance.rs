@@ -25,15 +25,14 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
         use pb::alarm_request::AlarmAction;
         let request = request.into_inner();
         let wanted = request.alarm();
-        let matching: Vec<_> = {
-            self.store.barrier().await.map_err(error::status)?;
-            let all = self.store.alarms();
-            let fits = |a: &Alarm| {
-                (request.member_id == 0 || a.member == request.member_id)
-                    && (wanted == pb::AlarmType::None || alarm_type(a.kind) == wanted)
-            };
-            all.into_iter().filter(fits).collect()
+
+        self.store.barrier().await.map_err(error::status)?;
+        let fits = |alarm: &Alarm| {
+            (request.member_id == 0 || alarm.member == request.member_id)
+                && (wanted == pb::AlarmType::None || alarm_type(alarm.kind) == wanted)
         };
+        let matching: Vec<_> = self.store.alarms().into_iter().filter(fits).collect();
+
         let alarms = match request.action() {
             AlarmAction::Get => matching,
             AlarmAction::Deactivate => {
@@ -53,6 +52,7 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
                 vec![a]
             }
         };
+
         let alarms = alarms.iter().map(alarm).collect();
         Ok(Response::new(pb::AlarmResponse { header: self.header(), alarms }))
     }
@@ -67,6 +67,7 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
         if status.leadership.leader.is_none() {
             errors.push("etcdserver: no leader".into());
         }
+
         Ok(Response::new(pb::StatusResponse {
             header: self.header_at(status.revision),
             version: ETCD_VERSION.into(),

@@ -37,10 +37,12 @@ impl EtcdApi {
         if name.is_empty() {
             return Err(error::empty_key());
         }
+
         let lease = match lease {
             0 => self.store.grant_lease(0, DEFAULT_LEASE_S).await.map_err(error::status)?.id,
             lease => lease,
         };
+
         let key: Bytes = [&prefix(name)[..], format!("{lease:x}").as_bytes()].concat().into();
         let txn = Txn {
             compare: vec![created(&key, 0)],
@@ -49,6 +51,7 @@ impl EtcdApi {
             fence: None,
         };
         let done = self.store.txn(txn).await.map_err(error::status)?;
+
         let revision = match done.responses.first() {
             Some(OpResponse::Range(found)) => match found.kvs.first() {
                 Some(kv) => {
@@ -79,6 +82,7 @@ impl EtcdApi {
             let Some(last) = found.kvs.first() else { break };
             self.wait_for_deletion(&last.key, found.revision).await?;
         }
+
         let own = RangeRequest { range: KeyRange::key(entry.key.clone()), ..Default::default() };
         let own = self.store.range(own).await.map_err(error::status)?;
         match own.kvs.first() {

@@ -51,11 +51,13 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
     let tls = tls.map(|tls| acceptor(&tls)).transpose().context("the client listener's TLS configuration")?;
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
+
     let mut stopped = api.store.stopped();
     let services = Services::new(api);
     // Dropping this on return closes every connection.
     let mut connections = JoinSet::new();
     let limiter = Limiter::new("etcd connections", CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX);
+
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -93,6 +95,7 @@ async fn connection(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
+
     // Connection errors are ignored; errors of individual calls were already returned to the client.
     match tls {
         None => drop(builder.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), services).await),
@@ -112,9 +115,11 @@ async fn connection(
 fn acceptor(tls: &ClientTls) -> anyhow::Result<TlsAcceptor> {
     use rustls::pki_types::pem::PemObject as _;
     use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
     let certificates = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = certificates(&tls.certificate).context("the certificate")?;
     let key = PrivateKeyDer::from_pem_slice(tls.key.as_bytes()).context("the key")?;
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
     let config = match &tls.client_ca {
@@ -129,6 +134,7 @@ fn acceptor(tls: &ClientTls) -> anyhow::Result<TlsAcceptor> {
             config.with_client_cert_verifier(verifier)
         }
     };
+
     let mut config = config.with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
@@ -170,12 +176,14 @@ impl hyper::service::Service<http::Request<Incoming>> for Services {
 
     fn call(&self, request: http::Request<Incoming>) -> ResponseFuture {
         use tower::Service as _;
-        let (api, limit) = (self.api.clone(), self.limit);
+        let api = self.api.clone();
+        let limit = self.limit;
         macro_rules! unary {
             ($method:ident) => {
                 Box::pin(async move { Ok(unary::serve(request, limit, |r| async move { api.$method(r).await }).await) })
             };
         }
+
         match request.uri().path() {
             "/etcdserverpb.KV/Range" => unary!(range),
             "/etcdserverpb.KV/Put" => unary!(put),

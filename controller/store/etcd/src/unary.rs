@@ -39,6 +39,7 @@ where
         let message = Q::decode(message).map_err(|e| Status::internal(format!("decoding the request: {e}")))?;
         call(Request::new(message)).await
     };
+
     match handled.await {
         Ok(reply) => {
             let reply = reply.into_inner();
@@ -47,6 +48,7 @@ where
             bytes.put_u8(0);
             bytes.put_u32(len as u32);
             reply.encode_raw(&mut bytes);
+
             let mut response = http::Response::new(ResponseBody::Unary { message: Some(bytes.freeze()), ended: false });
             let grpc = HeaderValue::from_static("application/grpc");
             response.headers_mut().insert(header::CONTENT_TYPE, grpc);
@@ -61,6 +63,7 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
     let mut body = pin!(body);
     let mut first = Bytes::new();
     let mut more = BytesMut::new();
+
     while let Some(frame) = poll_fn(|cx| body.as_mut().poll_frame(cx)).await {
         let frame = frame.map_err(|e| Status::cancelled(format!("receiving the request: {e}")))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -77,6 +80,7 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
             break;
         }
     }
+
     let mut message = if more.is_empty() { first } else { more.freeze() };
     let Some([compressed, a, b, c, d]) = message.first_chunk().copied() else {
         return Err(Status::internal("the request holds no message"));
@@ -84,6 +88,7 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
     if compressed != 0 {
         return Err(Status::unimplemented("compressed requests are not supported"));
     }
+
     let len = u32::from_be_bytes([a, b, c, d]) as usize;
     let message = message.split_off(PREFIX_BYTES);
     match message.len() == len {

@@ -27,17 +27,17 @@ struct Fraction {
 }
 
 /// Returns None if a filter is an `ExtensionRef`. It might enforce access control, so nothing is served without it.
-pub fn parse(all: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<Filters>> {
+pub fn parse(filters: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<Filters>> {
     let mut found = Filters::default();
-    for one in all {
-        let is_duplicate = match str_at(one, &["type"]) {
-            "RequestHeaderModifier" => found.request.replace(edits(&one["requestHeaderModifier"])?).is_some(),
-            "ResponseHeaderModifier" => found.response.replace(edits(&one["responseHeaderModifier"])?).is_some(),
-            "RequestRedirect" => found.redirect.replace(read(&one["requestRedirect"])?).is_some(),
-            "URLRewrite" => found.rewrite.replace(read(&one["urlRewrite"])?).is_some(),
-            "CORS" => found.cors.replace(cors(&one["cors"])?).is_some(),
+    for filter in filters {
+        let is_duplicate = match str_at(filter, &["type"]) {
+            "RequestHeaderModifier" => found.request.replace(edits(&filter["requestHeaderModifier"])?).is_some(),
+            "ResponseHeaderModifier" => found.response.replace(edits(&filter["responseHeaderModifier"])?).is_some(),
+            "RequestRedirect" => found.redirect.replace(read(&filter["requestRedirect"])?).is_some(),
+            "URLRewrite" => found.rewrite.replace(read(&filter["urlRewrite"])?).is_some(),
+            "CORS" => found.cors.replace(cors(&filter["cors"])?).is_some(),
             "RequestMirror" => {
-                found.mirrors.extend(mirror(&one["requestMirror"], backends)?);
+                found.mirrors.extend(mirror(&filter["requestMirror"], backends)?);
                 false
             }
             "ExtensionRef" => {
@@ -56,6 +56,7 @@ pub fn parse(all: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<Filte
             );
         }
     }
+
     for NewPath::ReplaceFullPath { with } | NewPath::ReplacePrefixMatch { with } in new_paths(&found) {
         is_path(with)?;
     }
@@ -86,12 +87,12 @@ fn edits(spec: &Value) -> Verdict<HeaderEdits> {
 
 fn cors(spec: &Value) -> Verdict<Cors> {
     let cors: Cors = read(spec)?;
-    if let Some(odd) = cors.allow_origins.iter().find(|one| *one != "*" && Cors::origin(one).is_none()) {
-        return unsupported(format!("{odd:?} is not * or an origin such as https://*.example.com:8443"));
+    if let Some(invalid) = cors.allow_origins.iter().find(|origin| *origin != "*" && Cors::origin(origin).is_none()) {
+        return unsupported(format!("{invalid:?} is not * or an origin such as https://*.example.com:8443"));
     }
     let mut names = cors.allow_methods.iter().chain(&cors.allow_headers).chain(&cors.expose_headers);
-    if let Some(odd) = names.find(|word| !is_token(word)) {
-        return unsupported(format!("{odd:?} is not a valid method or header name"));
+    if let Some(invalid) = names.find(|word| !is_token(word)) {
+        return unsupported(format!("{invalid:?} is not a valid method or header name"));
     }
     Ok(cors)
 }

@@ -20,25 +20,31 @@ pub fn classes(view: &View) -> impl Iterator<Item = (&Document, Verdict)> {
 
 /// The Gateways of Skiff's classes and their ListenerSets, oldest first.
 pub fn all(view: &View) -> Vec<Gateway<'_>> {
-    let classes: BTreeMap<_, _> = classes(view).map(|(class, is)| (class.identity.key.name.as_str(), is)).collect();
+    let classes: BTreeMap<_, _> =
+        classes(view).map(|(class, accepted)| (class.identity.key.name.as_str(), accepted)).collect();
     let own = view.gateways.iter().filter_map(|(key, object)| {
-        let (spec, from) = (&object.json["spec"], Referrer { view, kind: "Gateway", key });
+        let spec = &object.json["spec"];
+        let from = Referrer { view, kind: "Gateway", key };
         let class = classes.get(str_at(spec, &["gatewayClassName"]))?;
         Some((key, Gateway::new(object, object, class.clone().and_then(|()| GatewaySettings::of(&from, spec)))))
     });
     let own: BTreeMap<_, _> = own.collect();
+
     if own.is_empty() {
         return Vec::new();
     }
+
     let mut all: Vec<_> = view.listener_sets.values().filter_map(|set| from_listener_set(view, set, &own)).collect();
     all.extend(own.into_values());
-    all.sort_by_cached_key(|one| (one.since(), one.is_set(), since(one.object)));
+    all.sort_by_cached_key(|gateway| (gateway.since(), gateway.is_set(), since(gateway.object)));
+
     let withheld = gateway_conflicts(view);
     for gateway in &mut all {
         let object = gateway.object;
         let specs = list_at(&object.json, &["spec", "listeners"]);
         gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &withheld)).collect();
     }
+
     listeners::resolve_conflicts(&mut all);
     all
 }

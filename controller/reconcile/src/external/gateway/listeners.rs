@@ -111,37 +111,49 @@ pub fn evaluate<'v>(
     spec: &'v Value,
     withheld: &dyn Fn(Socket) -> Option<PortConflict>,
 ) -> Listener<'v> {
-    let ((protocol, mut kinds), mut closed) = (protocol(spec), None);
+    let (protocol, mut kinds) = protocol(spec);
+    let mut closed = None;
+
     let requested = list_at(spec, &["allowedRoutes", "kinds"]);
-    let is = |one: &Value, kind: &str| one["kind"] == kind && one["group"].as_str().unwrap_or(GROUP) == GROUP;
-    let odd = requested.iter().find(|one| !kinds.iter().any(|kind| is(one, kind)));
-    let mut resolved =
-        odd.map_or(Ok(()), |odd| fault("InvalidRouteKinds", format!("{odd} is not compatible with this protocol")));
-    kinds.retain(|kind| requested.is_empty() || requested.iter().any(|one| is(one, kind)));
+    let is_kind =
+        |entry: &Value, kind: &str| entry["kind"] == kind && entry["group"].as_str().unwrap_or(GROUP) == GROUP;
+    let incompatible = requested.iter().find(|entry| !kinds.iter().any(|kind| is_kind(entry, kind)));
+    let mut resolved = incompatible.map_or(Ok(()), |incompatible| {
+        fault("InvalidRouteKinds", format!("{incompatible} is not compatible with this protocol"))
+    });
+    kinds.retain(|kind| requested.is_empty() || requested.iter().any(|entry| is_kind(entry, kind)));
+
     let served = protocol.and_then(|protocol| {
-        gateway.accepted.clone().or_else(|why| unsupported(why.message))?;
-        let (port, host) = (read::<std::num::NonZeroU16>(&spec["port"])?.get(), str_at(spec, &["hostname"]));
+        gateway.accepted.clone().or_else(|error| unsupported(error.message))?;
+        let port = read::<std::num::NonZeroU16>(&spec["port"])?.get();
+        let host = str_at(spec, &["hostname"]);
         if let Some(taken) = withheld(protocol.transport().socket(port)) {
             return fault("PortUnavailable", format!("{taken}; choose another"));
         }
+
         let from = Referrer { view, kind: gateway.kind(), key: &gateway.object.identity.key };
         let mut secrets = Vec::new();
         for reference in certificates(protocol, spec)? {
             match from.secret(&reference, "InvalidCertificateRef") {
                 Ok(secret) => secrets.push(secret),
-                Err(why) => resolved = Err(why),
+                Err(error) => resolved = Err(error),
             }
         }
+
         let clients = gateway.settings.clients(port).filter(|_| protocol == Protocol::Https);
         if let Some(clients) = clients {
-            (resolved, closed) = (clients.resolved.clone().and(resolved.clone()), clients.rejection());
+            resolved = clients.resolved.clone().and(resolved.clone());
+            closed = clients.rejection();
         }
-        let (clients, addresses) =
-            (clients.and_then(ClientValidation::required_cas), gateway.settings.addresses.clone());
+        let clients = clients.and_then(ClientValidation::required_cas);
+
+        let addresses = gateway.settings.addresses.clone();
         let claim = listener_claim(host, port.into(), str_at(spec, &["protocol"]));
-        let (host, since) = (host.into(), claim_times(gateway.object).since(&claim).max(gateway.since()));
+        let host = host.into();
+        let since = claim_times(gateway.object).since(&claim).max(gateway.since());
         Ok(routing::Listener { port, host, protocol, since, secrets, clients, client_secret: None, addresses })
     });
+
     Listener { spec, served, closed, resolved, kinds, attached: 0 }
 }
 
@@ -175,27 +187,31 @@ struct PortOwners<'v> {
 pub fn resolve_conflicts(gateways: &mut [Gateway<'_>]) {
     let mut order = Vec::new();
     for (at, gateway) in gateways.iter_mut().enumerate() {
-        let (object, own) = (gateway.object, gateway.served().cloned().collect::<Vec<_>>());
+        let object = gateway.object;
+        let own = gateway.served().cloned().collect::<Vec<_>>();
         for (index, listener) in gateway.listeners.iter_mut().enumerate() {
             let Ok(new) = &listener.served else { continue };
-            let siblings = || own.iter().filter(|one| one.socket() == new.socket());
-            let is_mixed = siblings().any(|one| one.protocol.transport() != new.protocol.transport());
-            if is_mixed || siblings().filter(|one| one.host == new.host).count() > 1 {
-                (listener.served, listener.closed) = (conflict(is_mixed, object, new.socket()), None);
+            let siblings = || own.iter().filter(|sibling| sibling.socket() == new.socket());
+            let is_mixed = siblings().any(|sibling| sibling.protocol.transport() != new.protocol.transport());
+            if is_mixed || siblings().filter(|sibling| sibling.host == new.host).count() > 1 {
+                listener.served = conflict(is_mixed, object, new.socket());
+                listener.closed = None;
             } else {
                 order.push((new.since, at, index));
             }
         }
     }
+
     order.sort_unstable();
     let mut taken = BTreeMap::new();
     for (_, at, index) in order {
         let Gateway { object, gateway, listeners, .. } = &mut gateways[at];
         let listener = &mut listeners[index];
         if let Ok(new) = &listener.served
-            && let Err(why) = grant(&mut taken, object, gateway, new)
+            && let Err(error) = grant(&mut taken, object, gateway, new)
         {
-            (listener.served, listener.closed) = (Err(why), None);
+            listener.served = Err(error);
+            listener.closed = None;
         }
     }
 }
@@ -206,17 +222,20 @@ fn grant<'v>(
     parent: &Document,
     new: &routing::Listener,
 ) -> Verdict {
-    let (socket, transport) = (new.socket(), new.protocol.transport());
+    let socket = new.socket();
+    let transport = new.protocol.transport();
     if taken.len() >= PORTS_MAX && !taken.contains_key(&socket) {
         return fault(
             "PortUnavailable",
             format!("Gateways already use the maximum of {PORTS_MAX} ports; share one of them"),
         );
     }
+
     let port = taken.entry(socket).or_insert(PortOwners { transport, first: object, hosts: BTreeMap::new() });
     if port.transport != transport {
         return conflict(true, port.first, socket);
     }
+
     let is_foreign = |owner: &&&Document| {
         owner.identity.key.namespace != object.identity.key.namespace && !std::ptr::eq(**owner, parent)
     };
@@ -225,6 +244,7 @@ fn grant<'v>(
     if let Some(owner) = port.hosts.get(&new.host).or(wider) {
         return conflict(false, owner, socket);
     }
+
     port.hosts.insert(new.host.clone(), object);
     Ok(())
 }

@@ -21,7 +21,7 @@ pub struct MatchSpec {
 
 pub fn parse(spec: &MatchSpec) -> Verdict<Match> {
     let parts = [&spec.path, &spec.method].into_iter().chain(&spec.headers).chain(&spec.query_params);
-    let mut kinds = parts.filter_map(|one| one["type"].as_str());
+    let mut kinds = parts.filter_map(|part| part["type"].as_str());
     if let Some(kind) = kinds.find(|kind| !matches!(*kind, "Exact" | "PathPrefix" | PATTERN)) {
         return unsupported(format!("matches of the type {kind} are not supported"));
     }
@@ -32,12 +32,14 @@ pub fn parse(spec: &MatchSpec) -> Verdict<Match> {
 }
 
 fn pattern(text: &str) -> Verdict<Pattern> {
-    Pattern::new(text).or_else(|why| unsupported(format!("invalid regular expression, {why}: {text}")))
+    Pattern::new(text).or_else(|error| unsupported(format!("invalid regular expression, {error}: {text}")))
 }
 
 fn path(spec: &MatchSpec) -> Verdict<Match> {
-    let (service, method) = (spec.method["service"].as_str(), spec.method["method"].as_str());
+    let service = spec.method["service"].as_str();
+    let method = spec.method["method"].as_str();
     let path = spec.path["value"].as_str().unwrap_or("/");
+
     if spec.path["type"] == PATTERN {
         return Ok(Match { patterns: vec![(Subject::Path, pattern(path)?)], ..Match::default() });
     }
@@ -46,6 +48,7 @@ fn path(spec: &MatchSpec) -> Verdict<Match> {
         let patterns = named.filter_map(|(subject, text)| Some(pattern(text?).map(|pattern| (subject, pattern))));
         return Ok(Match { patterns: patterns.collect::<Verdict<_>>()?, ..Match::default() });
     }
+
     let (path, is_exact, last) = match (service, method) {
         (Some(service), Some(method)) => (format!("/{service}/{method}"), true, None),
         (Some(service), None) => (format!("/{service}"), false, None),
@@ -62,11 +65,13 @@ fn values(
     subject: fn(String) -> Subject,
     patterns: &mut Vec<(Subject, Pattern)>,
 ) -> Verdict<Vec<Pair>> {
-    let (mut seen, mut exact) = (BTreeSet::new(), Vec::new());
-    for one in all {
-        let (name, value) = (normalize(str_at(one, &["name"])), str_at(one, &["value"]));
+    let mut seen = BTreeSet::new();
+    let mut exact = Vec::new();
+    for entry in all {
+        let name = normalize(str_at(entry, &["name"]));
+        let value = str_at(entry, &["value"]);
         match seen.insert(name.clone()) {
-            true if one["type"] == PATTERN => patterns.push((subject(name), pattern(value)?)),
+            true if entry["type"] == PATTERN => patterns.push((subject(name), pattern(value)?)),
             true => exact.push(Pair { name, value: value.into() }),
             false => {}
         }

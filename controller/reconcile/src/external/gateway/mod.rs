@@ -43,15 +43,19 @@ pub fn parts(view: &View) -> BTreeMap<Key, Part> {
     if classes(view).next().is_none() {
         return BTreeMap::new();
     }
+
     let (gateways, routes) = evaluate(view);
-    let listeners = gateways.iter().map(|one| (one.object, Part::Listeners(one.served().cloned().collect())));
-    let routes = routes.into_iter().filter_map(|one| Some((one.object, Part::Route(one.served?))));
+    let listeners =
+        gateways.iter().map(|gateway| (gateway.object, Part::Listeners(gateway.served().cloned().collect())));
+    let routes = routes.into_iter().filter_map(|route| Some((route.object, Part::Route(route.served?))));
     let named = listeners.chain(routes).map(|(object, part)| {
-        let (key, plural) = (&object.identity.key, &object.identity.resource.plural);
+        let key = &object.identity.key;
+        let plural = &object.identity.resource.plural;
         // A space sorts before every character allowed in a name, so parts are ordered by object name.
         (Key::new(&key.namespace, format!("{} {plural}", key.name)), part)
     });
     let mut parts: BTreeMap<_, _> = named.collect();
+
     let authorities: BTreeSet<_> = parts.values().flat_map(ca_names).cloned().collect();
     parts.extend(authorities.into_iter().filter_map(|name| {
         let (namespace, map) = name.split_once('/')?;
@@ -77,8 +81,8 @@ fn ca_names(part: &Part) -> Vec<&String> {
 /// than a missed one.
 fn mentions(part: &Value, name: &str) -> bool {
     match part {
-        Value::Object(fields) => part["name"] == name || fields.values().any(|one| mentions(one, name)),
-        Value::Array(all) => all.iter().any(|one| mentions(one, name)),
+        Value::Object(fields) => part["name"] == name || fields.values().any(|child| mentions(child, name)),
+        Value::Array(all) => all.iter().any(|child| mentions(child, name)),
         _ => false,
     }
 }
@@ -91,7 +95,9 @@ pub fn is_affected_by(view: &View, change: &Change) -> bool {
         ("", "services" | "namespaces") => true,
         ("", "secrets" | "configmaps") => {
             let naming = view.gateways.values().chain(view.listener_sets.values());
-            naming.chain(view.backend_tls_policies.values()).any(|one| mentions(&one.json["spec"], &change.key.name))
+            naming
+                .chain(view.backend_tls_policies.values())
+                .any(|object| mentions(&object.json["spec"], &change.key.name))
         }
         // This slice holds the API server's port.
         ("discovery.k8s.io", _) => change.key.namespace == "default" && change.key.name.starts_with("kubernetes"),

@@ -46,8 +46,10 @@ enum NameSpec {
 /// The Services that a policy targets, each with a port name or None for all ports.
 pub fn targets(policy: &Document) -> impl Iterator<Item = (Key, Option<&str>)> {
     let all = list_at(&policy.json, &["spec", "targetRefs"]).iter();
-    let services = all.filter(|one| one["kind"] == "Service" && str_at(one, &["group"]).is_empty());
-    services.map(|one| (Key::new(&policy.identity.key.namespace, str_at(one, &["name"])), one["sectionName"].as_str()))
+    let services = all.filter(|target| target["kind"] == "Service" && str_at(target, &["group"]).is_empty());
+    services.map(|target| {
+        (Key::new(&policy.identity.key.namespace, str_at(target, &["name"])), target["sectionName"].as_str())
+    })
 }
 
 /// The oldest policy with exactly this target.
@@ -77,7 +79,7 @@ pub fn check_effective(view: &View, policy: &Document, service: &Key, section: O
 
 /// Parses a policy. Unresolvable CA references are recorded in `resolved`.
 pub fn backend_tls(view: &View, policy: &Document, resolved: &mut Verdict) -> Verdict<BackendTls> {
-    let spec: PolicySpec = read(&policy.json["spec"]).or_else(|why| fault("Invalid", why.message))?;
+    let spec: PolicySpec = read(&policy.json["spec"]).or_else(|error| fault("Invalid", error.message))?;
     let ValidationSpec { ca_certificate_refs, well_known, hostname, subject_alt_names } = spec.validation;
     if !spec.options.is_empty() {
         return fault("Invalid", "options are not supported; remove them");
@@ -85,6 +87,7 @@ pub fn backend_tls(view: &View, policy: &Document, resolved: &mut Verdict) -> Ve
     if hostname.is_empty() {
         return fault("Invalid", "validation.hostname is missing");
     }
+
     let authorities = match (well_known.as_str(), ca_certificate_refs.is_empty()) {
         ("System", true) => Authorities::System,
         ("", false) => {
@@ -98,6 +101,7 @@ pub fn backend_tls(view: &View, policy: &Document, resolved: &mut Verdict) -> Ve
         }
         _ => return fault("Invalid", "set either caCertificateRefs or wellKnownCACertificates: System"),
     };
+
     let names = subject_alt_names.into_iter().map(|name| match name {
         NameSpec::Hostname { hostname } => AltName::Host(hostname),
         NameSpec::Uri { uri } => AltName::Uri(uri),

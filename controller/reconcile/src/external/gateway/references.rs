@@ -21,16 +21,17 @@ impl Referrer<'_> {
         let own = self.key.namespace.as_str();
         let key = Key::new(reference["namespace"].as_str().unwrap_or(own), str_at(reference, &["name"]));
         let is_of_kind =
-            |one: &Value| str_at(one, &["group"]).is_empty() && one["kind"].as_str().unwrap_or(kind) == kind;
+            |target: &Value| str_at(target, &["group"]).is_empty() && target["kind"].as_str().unwrap_or(kind) == kind;
         if !is_of_kind(reference) {
             return fault(other_kind, format!("{key} is not a reference to a {kind}, the only supported kind"));
         }
+
         let is_from = |from: &Value| from["group"] == GROUP && from["kind"] == self.kind && from["namespace"] == own;
         let is_to = |to: &Value| is_of_kind(to) && (to["name"].is_null() || to["name"] == key.name);
         let grants =
             |spec: &Value| list_at(spec, &["from"]).iter().any(is_from) && list_at(spec, &["to"]).iter().any(is_to);
         if key.namespace != own
-            && !self.view.reference_grants.namespace(&key.namespace).any(|(_, one)| grants(&one.json["spec"]))
+            && !self.view.reference_grants.namespace(&key.namespace).any(|(_, grant)| grants(&grant.json["spec"]))
         {
             return fault(
                 "RefNotPermitted",
@@ -65,7 +66,15 @@ impl Referrer<'_> {
                 }
             }
         });
-        (all.filter_map(|found| found.map_err(|why| resolved = Err(why)).ok()).collect(), resolved)
+
+        let mut names = Vec::new();
+        for found in all {
+            match found {
+                Ok(name) => names.push(name),
+                Err(error) => resolved = Err(error),
+            }
+        }
+        (names, resolved)
     }
 
     /// Whether its namespace is in `owner`'s `allowed` namespaces. `default` applies if `from` is unset.

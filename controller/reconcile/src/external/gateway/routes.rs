@@ -35,11 +35,14 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
         ("TCPRoute", &view.tcp_routes),
         ("UDPRoute", &view.udp_routes),
     ];
-    let indexes =
-        gateways.iter().enumerate().map(|(at, one)| ((one.kind(), Key::clone(&one.object.identity.key)), at)).collect();
+    let indexes = gateways
+        .iter()
+        .enumerate()
+        .map(|(at, gateway)| ((gateway.kind(), Key::clone(&gateway.object.identity.key)), at))
+        .collect();
     let all = tables
         .into_iter()
-        .flat_map(|(kind, table)| table.iter().map(move |(key, one)| (Referrer { view, kind, key }, one)));
+        .flat_map(|(kind, table)| table.iter().map(move |(key, object)| (Referrer { view, kind, key }, object)));
     all.map(|(from, object)| route(&from, object, gateways, &indexes)).collect()
 }
 
@@ -49,7 +52,8 @@ fn route<'v>(
     gateways: &mut [Gateway<'v>],
     indexes: &BTreeMap<(&'v str, Key), usize>,
 ) -> Route<'v> {
-    let (spec, mut attached) = (&object.json["spec"], BTreeMap::new());
+    let spec = &object.json["spec"];
+    let mut attached = BTreeMap::new();
     let mut route = Route {
         object,
         parents: Vec::new(),
@@ -58,28 +62,39 @@ fn route<'v>(
         gateways: BTreeSet::new(),
         services: BTreeSet::new(),
     };
+
     for parent in list_at(spec, &["parentRefs"]) {
         let Some(&at) = references::parent(parent, from.key).and_then(|named| indexes.get(&named)) else { continue };
         let found = attach(from, spec, parent, &gateways[at]);
-        let accepted = found.map(|found| attached.extend(found.into_iter().map(|(listener, to)| ((at, listener), to))));
+        let accepted = match found {
+            Ok(found) => {
+                attached.extend(found.into_iter().map(|(listener, to)| ((at, listener), to)));
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
         route.parents.push((parent, accepted));
     }
     if route.parents.is_empty() {
         return route;
     }
+
     let hosts: usize = attached.values().map(|to| to.hosts.len()).sum();
-    let ends_tls = |(gateway, at): &(usize, usize)| {
+    let terminates_tls = |(gateway, at): &(usize, usize)| {
         gateways[*gateway].listeners[*at].served.as_ref().is_ok_and(|listener| listener.protocol.terminates_tls())
     };
-    let has_policies = from.is_http() || attached.keys().any(ends_tls);
+    let has_policies = from.is_http() || attached.keys().any(terminates_tls);
     let mut backends = Backends { from, has_policies, resolved: Ok(()), services: BTreeSet::new() };
+
     let rules = rules::parse(spec, &mut backends).and_then(|rules| {
         match hosts * rules.iter().map(|rule| rule.matches.len()).sum::<usize>() {
             0..=ENTRIES_MAX => Ok(rules),
             _ => unsupported(format!("listeners times hosts times matches exceeds {ENTRIES_MAX}; set a sectionName")),
         }
     });
-    (route.resolved, route.services) = (backends.resolved, backends.services);
+    route.resolved = backends.resolved;
+    route.services = backends.services;
+
     match rules {
         Ok(_) if attached.is_empty() => {}
         Ok(rules) => {
@@ -91,13 +106,14 @@ fn route<'v>(
             let attachments = attached.into_values().map(|at| with_claim_times(at, object)).collect();
             route.served = Some(routing::Route { since: since(object), attachments, rules });
         }
-        Err(why) => route.parents.iter_mut().for_each(|(_, accepted)| *accepted = Err(why.clone())),
+        Err(error) => route.parents.iter_mut().for_each(|(_, accepted)| *accepted = Err(error.clone())),
     }
     route
 }
 
 fn with_claim_times(mut attachment: Attachment, route: &Document) -> Attachment {
-    let (times, created) = (claim_times(route), since(route));
+    let times = claim_times(route);
+    let created = since(route);
     let hosts = attachment.hosts.iter().map(|host| (host.clone(), times.since(host)));
     attachment.claimed_at = hosts.filter(|(_, at)| *at > created).collect();
     attachment
@@ -119,40 +135,45 @@ fn attach(
     parent: &Value,
     gateway: &Gateway<'_>,
 ) -> Verdict<Vec<(usize, Attachment)>> {
-    let (kind, key) = (gateway.kind(), &gateway.object.identity.key);
-    let fits = |requested: &Value, is: &Value| requested.is_null() || requested == is;
-    let served =
-        gateway.listeners.iter().enumerate().filter_map(|(at, one)| Some((at, one, one.served.as_ref().ok()?)));
-    let named = served.filter(|(_, one, _)| {
-        fits(&parent["sectionName"], &one.spec["name"]) && fits(&parent["port"], &one.spec["port"])
+    let kind = gateway.kind();
+    let key = &gateway.object.identity.key;
+    let fits = |requested: &Value, actual: &Value| requested.is_null() || requested == actual;
+
+    let served = gateway
+        .listeners
+        .iter()
+        .enumerate()
+        .filter_map(|(at, listener)| Some((at, listener, listener.served.as_ref().ok()?)));
+    let named = served.filter(|(_, listener, _)| {
+        fits(&parent["sectionName"], &listener.spec["name"]) && fits(&parent["port"], &listener.spec["port"])
     });
-    let mut left: Vec<_> = named.collect();
-    if left.is_empty() {
+    let mut candidates: Vec<_> = named.collect();
+    if candidates.is_empty() {
         return fault(
             "NoMatchingParent",
             format!("the {kind} {key} has no matching accepted listener; see its status"),
         );
     }
-    left.retain(|(_, listener, _)| listener.allows(gateway.object, from));
-    if left.is_empty() {
+
+    candidates.retain(|(_, listener, _)| listener.allows(gateway.object, from));
+    if candidates.is_empty() {
         return fault(
             "NotAllowedByListeners",
             format!("the allowedRoutes of the {kind} {key} do not allow {}s from this namespace", from.kind),
         );
     }
-    let found = left.into_iter().map(|(at, _, listener)| {
+
+    let found = candidates.into_iter().map(|(at, _, listener)| {
         let has_hosts = !matches!(listener.protocol, Protocol::Tcp | Protocol::Udp);
         let named = if has_hosts { list_at(spec, &["hostnames"]) } else { &[] };
-        (
-            at,
-            Attachment {
-                port: listener.port,
-                is_udp: listener.socket().is_udp,
-                listener_host: listener.host.clone(),
-                hosts: intersect_hosts(&listener.host, named),
-                claimed_at: BTreeMap::new(),
-            },
-        )
+        let attachment = Attachment {
+            port: listener.port,
+            is_udp: listener.socket().is_udp,
+            listener_host: listener.host.clone(),
+            hosts: intersect_hosts(&listener.host, named),
+            claimed_at: BTreeMap::new(),
+        };
+        (at, attachment)
     });
     let found: Vec<_> = found.filter(|(_, to)| !to.hosts.is_empty()).collect();
     if found.is_empty() {

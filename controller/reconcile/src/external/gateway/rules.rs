@@ -45,7 +45,7 @@ pub fn parse(spec: &Value, backends: &mut Backends<'_>) -> Verdict<Vec<Rule>> {
     let mut patterns = 0;
     let numbered = rules.iter().enumerate().map(|(at, spec)| {
         let rule = rule(spec, backends, &mut patterns);
-        rule.or_else(|why| fault(why.reason, format!("spec.rules[{at}]: {}", why.message)))
+        rule.or_else(|error| fault(error.reason, format!("spec.rules[{at}]: {}", error.message)))
     });
     numbered.collect()
 }
@@ -55,12 +55,15 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
     if let Some(field) = EXPERIMENTAL.iter().find(|field| spec.get(field).is_some()) {
         return unsupported(format!("{field} is experimental in the Gateway API and not supported; remove it"));
     }
-    let (mut spec, from): (RuleSpec, _) = (read(spec)?, backends.from);
+
+    let mut spec: RuleSpec = read(spec)?;
+    let from = backends.from;
     if spec.matches.is_empty() {
         spec.matches.push(MatchSpec::default());
     }
-    let matches = spec.matches.iter().map(|one| {
-        let when = matches::parse(one)?;
+
+    let matches = spec.matches.iter().map(|match_spec| {
+        let when = matches::parse(match_spec)?;
         *patterns += when.patterns.len();
         match *patterns {
             0..=PATTERNS_MAX => Ok(when),
@@ -68,6 +71,7 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
         }
     });
     let matches: Vec<_> = matches.collect::<Verdict<_>>()?;
+
     let mut action = Action {
         source: format!("{} {}", from.kind, from.key),
         terms: terms(from, &spec.timeouts)?,
@@ -75,6 +79,7 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
     };
     let Some(own) = filters::parse(&spec.filters, backends)? else { return Ok(Rule { matches, action }) };
     action.filters = own;
+
     for backend in &spec.backend_refs {
         let filters = filters::parse(list_at(backend, &["filters"]), backends)?;
         let (target, tls) = backends.find(backend).filter(|_| filters.is_some()).unzip();
@@ -86,6 +91,7 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
             filters: filters.unwrap_or_default(),
         });
     }
+
     if replaces_prefix(&action) && !matches.iter().all(has_prefix) {
         return unsupported("ReplacePrefixMatch needs matches of the type PathPrefix");
     }

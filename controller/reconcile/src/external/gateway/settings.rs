@@ -84,8 +84,9 @@ impl GatewaySettings {
                 _ => return fault("Invalid", format!("spec.{field} is not supported; remove it")),
             }
         }
+
         let tls = read::<Option<TlsSpec>>(&spec["tls"])
-            .or_else(|why| fault("Invalid", format!("spec.tls: {}", why.message)))?;
+            .or_else(|error| fault("Invalid", format!("spec.tls: {}", error.message)))?;
         let TlsSpec { backend, frontend } = tls.unwrap_or_default();
         let clients = |spec: &ClientsSpec| {
             let ValidationSpec { ca_certificate_refs, mode } = spec.validation.as_ref()?;
@@ -96,12 +97,14 @@ impl GatewaySettings {
                 allows_insecure: *mode == Some(Mode::AllowInsecureFallback),
             })
         };
-        let own = backend.client_certificate_ref.map(|one| from.secret(&one, "InvalidClientCertificateRef"));
+
+        let client_secret =
+            backend.client_certificate_ref.map(|reference| from.secret(&reference, "InvalidClientCertificateRef"));
         Ok(GatewaySettings {
             addresses: addresses(list_at(spec, &["addresses"]))?,
-            client_secret: own,
+            client_secret,
             default: clients(&frontend.default),
-            by_port: frontend.per_port.iter().map(|one| (one.port, clients(&one.tls))).collect(),
+            by_port: frontend.per_port.iter().map(|entry| (entry.port, clients(&entry.tls))).collect(),
         })
     }
 
@@ -133,12 +136,12 @@ pub fn without_parameters(part: &Value) -> Verdict {
 
 /// An entry without a value leaves the choice to Skiff, and adds nothing to entries that have one.
 fn addresses(all: &[Value]) -> Verdict<Vec<IpAddr>> {
-    if let Some(kind) = all.iter().filter_map(|one| one["type"].as_str()).find(|kind| *kind != "IPAddress") {
+    if let Some(kind) = all.iter().filter_map(|address| address["type"].as_str()).find(|kind| *kind != "IPAddress") {
         return fault(
             "UnsupportedAddress",
             format!("addresses of the type {kind} are not supported; use a node's IPAddress"),
         );
     }
-    let named = all.iter().map(|one| str_at(one, &["value"])).filter(|text| !text.is_empty());
+    let named = all.iter().map(|address| str_at(address, &["value"])).filter(|text| !text.is_empty());
     named.map(|text| text.parse().or_else(|_| fault("Invalid", format!("{text:?} is not an IP address")))).collect()
 }

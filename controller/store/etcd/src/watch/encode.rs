@@ -96,16 +96,17 @@ impl<'n> Events<'n> {
 
     fn make(&self, filter: EventFilter) -> Bytes {
         let unfiltered = filter.puts && filter.deletes && filter.from == 0;
-        let of = |published: &PublishedEvents| {
+        let encode = |published: &PublishedEvents| {
             let mut bytes = BytesMut::new();
             let wanted = published.events.iter().filter(|e| filter.wants(e));
             wanted.for_each(|e| push(e, filter.prev_kv, &mut bytes));
             bytes.freeze()
         };
+
         let mut parts = self.batches.iter().map(|published| match unfiltered {
             // Shared with other streams that watch the same range.
-            true => published.encoded[usize::from(filter.prev_kv)].get_or_init(|| of(published)).clone(),
-            false => of(published),
+            true => published.encoded[usize::from(filter.prev_kv)].get_or_init(|| encode(published)).clone(),
+            false => encode(published),
         });
         match (parts.next(), parts.len()) {
             (Some(only), 0) => only,
@@ -120,7 +121,8 @@ impl<'n> Events<'n> {
     /// The matching events in fragments of about `bytes_max` at most, with at least one event each.
     pub fn parts_of(&self, filter: EventFilter, bytes_max: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
-        let (mut part, mut event) = (BytesMut::new(), BytesMut::new());
+        let mut part = BytesMut::new();
+        let mut event = BytesMut::new();
         for wanted in self.batches.iter().flat_map(|p| &p.events).filter(|e| filter.wants(e)) {
             push(wanted, filter.prev_kv, &mut event);
             if !part.is_empty() && part.len() + event.len() > bytes_max {

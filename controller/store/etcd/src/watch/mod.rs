@@ -50,6 +50,7 @@ pub fn serve(
     if needs_leader && api.store.leadership().borrow().leader.is_none() {
         return error::no_leader().into_http();
     }
+
     let (outlet, pieces) = outlet();
     let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
     let requests = Streaming::new_request(decoder, request.into_body(), None, Some(request_bytes_max));
@@ -65,6 +66,7 @@ pub fn serve(
         next: 0,
     };
     tokio::spawn(session.run(requests, needs_leader));
+
     let mut response = http::Response::new(tonic::body::Body::new(pieces));
     let grpc = http::HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, grpc);
@@ -130,6 +132,7 @@ impl Session {
     ) -> Result<(), Disconnected> {
         tokio::pin!(lost);
         let client = self.outlet.client();
+
         loop {
             let due = self.due.first().map(|(at, _)| *at);
             tokio::select! {
@@ -146,6 +149,7 @@ impl Session {
                 () = client.closed() => return Err(Disconnected),
                 () = &mut lost => return Ok(()),
             }
+
             self.handle_progress_requests().await?;
             self.flush().await?;
         }
@@ -201,19 +205,22 @@ impl Session {
             }
             id => id,
         };
+
         // An empty key with an end means from the first key on.
         let start = if create.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { create.key };
         let range = KeyRange { start, end: create.range_end };
         if !range.is_single() && range.end[..] != [0] && range.end <= range.start {
             return self.reject("etcdserver: mvcc: watcher range is empty".into());
         }
-        let now = self.api.store.revision();
+
+        let revision = self.api.store.revision();
         let from = match create.start_revision {
             r if r > 0 => r as Revision,
-            _ => now + 1,
+            _ => revision + 1,
         };
-        let header = self.api.header_at(now);
+        let header = self.api.header_at(revision);
         self.send(&pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() });
+
         use pb::watch_create_request::FilterType;
         let without = |t: FilterType| create.filters.contains(&(t as i32));
         let filter = EventFilter {
@@ -222,6 +229,7 @@ impl Session {
             prev_kv: create.prev_kv,
             from,
         };
+
         let due = create.progress_notify.then(|| Instant::now() + self.api.settings.progress_every);
         self.due.extend(due.map(|at| (at, id)));
         self.registered.insert(id, WatchEntry { token: None, due });
@@ -232,6 +240,7 @@ impl Session {
     fn cancel(&mut self, id: i64) {
         let Some(registered) = self.registered.remove(&id) else { return };
         self.unschedule_progress(registered.due, id);
+
         match registered.token {
             Some(token) => {
                 if let Some(group) = self.live.get_mut(&token) {
@@ -248,6 +257,7 @@ impl Session {
                 self.catching.retain(|group| !group.watches.is_empty());
             }
         }
+
         let header = self.api.header();
         self.send(&pb::WatchResponse { header, watch_id: id, canceled: true, ..Default::default() });
     }
@@ -288,11 +298,13 @@ impl Session {
             }
             Err(_) => return self.cancel_all().await,
         };
+
         let mut next = Some(first);
         while let Some(feed_batch) = next {
             let mut batches: Vec<(RangeToken, Vec<Arc<PublishedEvents>>)> = Vec::new();
             let mut places: HashMap<RangeToken, usize> = HashMap::new();
-            let (mut events, mut bytes) = (0, 0);
+            let mut events = 0;
+            let mut bytes = 0;
             next = Some(feed_batch);
             while let Some(feed_batch) = next {
                 for (token, published) in feed_batch {
@@ -304,12 +316,15 @@ impl Session {
                     });
                     batches[place].1.push(published);
                 }
-                let full = events >= EVENTS_PER_RESPONSE || bytes >= BYTES_PER_RESPONSE;
-                next = if full { None } else { self.feed.as_mut().and_then(Feed::try_next) };
-                if full {
+
+                let is_full = events >= EVENTS_PER_RESPONSE || bytes >= BYTES_PER_RESPONSE;
+                if is_full {
+                    next = None;
                     break;
                 }
+                next = self.feed.as_mut().and_then(Feed::try_next);
             }
+
             for (token, batches) in batches {
                 // The group may have been cancelled meanwhile.
                 if let Some(mut group) = self.live.remove(&token) {
@@ -318,6 +333,7 @@ impl Session {
                     sent?;
                 }
             }
+
             if next.is_none() {
                 next = self.feed.as_mut().and_then(Feed::try_next);
             }
@@ -328,10 +344,12 @@ impl Session {
     /// Sends events of a group's range to its watches, one response each.
     async fn send_events(&mut self, group: &mut Group, batches: &[Arc<PublishedEvents>]) -> Result<(), Disconnected> {
         let Some(revision) = batches.last().map(|published| published.revision) else { return Ok(()) };
+
         let head = self.api.header_at(revision).map(|header| encode::header(&header)).unwrap_or_default();
         let bytes_max = self.api.settings.request_bytes_max;
         let mut events = Events::new(batches);
         let mut space = [0; 16];
+
         for watch in &group.watches {
             let wanted = events.of(watch.filter);
             if wanted.is_empty() {
@@ -349,6 +367,7 @@ impl Session {
             self.outlet.message(&[&head, encode::watch_id(watch.id, false, &mut space), wanted]);
             self.flush_if_full().await?;
         }
+
         group.next = group.next.max(revision + 1);
         Ok(())
     }
@@ -368,11 +387,13 @@ impl Session {
             }
             Err(WatchError::Stopped) => return self.end(group.watches, 0, &error::stopped()).await,
         };
+
         if !found.events.is_empty() {
             let published = PublishedEvents { revision: found.next - 1, events: found.events, ..Default::default() };
             self.send_events(&mut group, &[Arc::new(published)]).await?;
         }
         group.next = found.next;
+
         let Some(token) = found.joined else {
             self.catching.push_back(group);
             return Ok(());
@@ -384,6 +405,7 @@ impl Session {
                 registered.token = Some(token);
             }
         }
+
         match self.live.get_mut(&token) {
             Some(live) => live.watches.append(&mut group.watches),
             None => drop(self.live.insert(token, group)),
@@ -463,6 +485,7 @@ impl Session {
         if self.progress_requests.is_empty() {
             return Ok(());
         }
+
         let behind = |group: &Group, requested: Revision| group.next <= requested;
         let reached = self.reach().await?;
         let mut waiting = Vec::new();
@@ -475,6 +498,7 @@ impl Session {
                 waiting.push(requested);
             }
         }
+
         self.progress_requests = waiting;
         self.flush_if_full().await
     }
