@@ -119,6 +119,7 @@ impl Request<'_> {
     fn confirm(&self, context: &mut Context<'_>, mut bind: Bind) -> Bind {
         let shown = self.source.display();
         let settings = context.settings;
+
         match &bind.place {
             Place::Copy => {}
             Place::Volume { claim, .. } => {

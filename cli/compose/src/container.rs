@@ -13,8 +13,9 @@ const START_INTERVAL_SECONDS: u64 = 2;
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     image(context, draft)?;
-    let (entrypoint, command) =
-        (words(context, &mut draft.fields, "entrypoint")?, words(context, &mut draft.fields, "command")?);
+
+    let entrypoint = words(context, &mut draft.fields, "entrypoint")?;
+    let command = words(context, &mut draft.fields, "command")?;
     // An empty entrypoint removes the image's, and an empty list in a pod would not.
     let (entrypoint, command) = match entrypoint {
         Some(words) if words.iter().all(String::is_empty) => (command, None),
@@ -25,6 +26,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             draft.container[key] = words.iter().map(|word| literal(word)).collect();
         }
     }
+
     for (name, value) in pairs(context, &mut draft.fields, "environment")? {
         push(&mut draft.container["env"], json!({"name": name, "value": literal(&value)}));
     }
@@ -36,11 +38,13 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             draft.container[key] = true.into();
         }
     }
+
     if let Some(signal) = draft.fields.text("stop_signal")? {
         draft.container["lifecycle"]["stopSignal"] =
             format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG")).into();
         draft.pod["os"] = json!({"name": "linux"});
     }
+
     draft.pod["terminationGracePeriodSeconds"] = draft.fields.seconds("stop_grace_period")?.unwrap_or(10).into();
     hooks(context, draft)?;
     health_check(context, draft)
@@ -81,7 +85,8 @@ pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 }
 
 fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let (named, is_built) = (draft.fields.text("image")?, draft.fields.rest.contains_key("build"));
+    let named = draft.fields.text("image")?;
+    let is_built = draft.fields.rest.contains_key("build");
     ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
     let image = named.unwrap_or_else(|| built_image(&context.settings.namespace, &draft.service.name));
     let parsed = skiff_runtime::image::ImageName::parse(&image);
@@ -124,6 +129,7 @@ fn build(context: &mut Context<'_>, mut fields: Fields, image: String) -> anyhow
     if dir.is_relative() {
         context.result.missing.push(format!("{} is a URL; clone it and give the folder", fields.at("context")));
     }
+
     let mut flags = Vec::new();
     flags.extend(fields.text("dockerfile")?.map(|file| format!("--file={}", dir.join(file).display())));
     flags.extend(fields.text("target")?.map(|stage| format!("--target={stage}")));
@@ -133,6 +139,7 @@ fn build(context: &mut Context<'_>, mut fields: Fields, image: String) -> anyhow
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
         flags.extend(fields.is_set(key)?.then(|| flag.to_owned()));
     }
+
     for mut secret in fields.mappings("secrets")? {
         let name = secret.required("source")?;
         let mut definition = context.definition("secrets", &name, &secret.path)?;
@@ -143,6 +150,7 @@ fn build(context: &mut Context<'_>, mut fields: Fields, image: String) -> anyhow
         flags.push(format!("--secret=id={},{source}", secret.text("target")?.unwrap_or(name)));
         unsupported::report(context, secret)?;
     }
+
     unsupported::report(context, fields)?;
     Ok(Build { image, context: dir, flags })
 }
@@ -163,15 +171,22 @@ fn words(context: &mut Context<'_>, fields: &mut Fields, key: &str) -> anyhow::R
 
 /// Also returns the unquoted shell operator at which the words end.
 fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
-    let (mut words, mut word, mut quote, mut characters) = (Vec::new(), None::<String>, None, text.chars());
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
+    let mut characters = text.chars();
     let mut operator = None;
+
     while let Some(character) = characters.next() {
         match (character, quote) {
             ('\\', None | Some('"')) => {
                 word.get_or_insert_default().push(characters.next().context("it ends with a backslash")?)
             }
             (_, Some(open)) if character == open => quote = None,
-            ('"' | '\'', None) => (quote, word) = (Some(character), Some(word.unwrap_or_default())),
+            ('"' | '\'', None) => {
+                quote = Some(character);
+                word = Some(word.unwrap_or_default());
+            }
             (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
             (';' | '&' | '|' | '<' | '>', None) => {
                 word = word.filter(|word| character != '>' || word.parse::<u8>().is_err());
@@ -181,6 +196,7 @@ fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
             _ => word.get_or_insert_default().push(character),
         }
     }
+
     ensure!(quote.is_none(), "a quote is not closed");
     words.extend(word);
     Ok((words, operator))
@@ -215,6 +231,7 @@ fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<
         Some(Value::String(_)) => vec!["CMD-SHELL".to_owned(), check.required("test")?],
         _ => check.texts("test")?,
     };
+
     let command = match test.split_first().map(|(kind, words)| (kind.as_str(), words)) {
         _ if check.is_set("disable")? => return Ok(()),
         Some(("NONE", _)) => return Ok(()),
@@ -227,8 +244,10 @@ fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<
         Some(("CMD-SHELL", words @ [_, ..])) => [&["/bin/sh".to_owned(), "-c".to_owned()], words].concat(),
         Some(_) => bail!("{} must be CMD or CMD-SHELL followed by a command", check.at("test")),
     };
+
     let mut seconds = |key, default| anyhow::Ok(check.seconds(key)?.filter(|seconds| *seconds > 0).unwrap_or(default));
-    let (interval, timeout) = (seconds("interval", 30)?, seconds("timeout", 30)?);
+    let interval = seconds("interval", 30)?;
+    let timeout = seconds("timeout", 30)?;
     let start_interval = seconds("start_interval", START_INTERVAL_SECONDS)?;
     let start_period = seconds("start_period", 0)?;
     let retries = check.count("retries")?.filter(|retries| *retries > 0).unwrap_or(3);

@@ -135,8 +135,9 @@ impl Fields {
 fn size(text: &str) -> Option<u64> {
     let text = text.to_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let power =
-        ["", "k", "m", "g", "t"].iter().position(|one| *one == unit.trim_end_matches('b').trim_end_matches('i'))?;
+    let power = ["", "k", "m", "g", "t"]
+        .iter()
+        .position(|prefix| *prefix == unit.trim_end_matches('b').trim_end_matches('i'))?;
     let number: f64 = number.trim().parse().ok().filter(|number| *number >= 0.0)?;
     Some((number * 1024f64.powi(power as i32)) as u64)
 }

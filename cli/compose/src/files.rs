@@ -33,9 +33,13 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 
 fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     let name = dns_label(&format!("{}-env", draft.service.name));
-    let (mut values, mut is_complete, mut variables) = (Map::new(), true, context.project.variables.clone());
+    let mut values = Map::new();
+    let mut is_complete = true;
+    let mut variables = context.project.variables.clone();
+
     for mut file in draft.fields.mappings("env_file")? {
-        let (path, is_required) = (file.required("path")?, file.flag("required")? != Some(false));
+        let path = file.required("path")?;
+        let is_required = file.flag("required")? != Some(false);
         let is_raw = file.parsed("format", "raw", |text| (text == "raw").then_some(()))?.is_some();
         if Path::new(&path).exists() {
             for (key, value) in variables.read_file(Path::new(&path), is_raw)? {
@@ -48,6 +52,7 @@ fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()>
         }
         unsupported::report(context, file)?;
     }
+
     context.project.variables.unset.borrow_mut().extend(variables.unset.take());
     if !values.is_empty() || !is_complete {
         draft.container["envFrom"] = json!([{"secretRef": {"name": name}}]);
@@ -64,20 +69,24 @@ fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()>
 
 /// Mounts an entry of a service's `secrets` or `configs`.
 fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut grant: Fields) -> anyhow::Result<()> {
-    let (source, is_secret) = (grant.required("source")?, section == "secrets");
+    let source = grant.required("source")?;
+    let is_secret = section == "secrets";
     let mut definition = context.definition(section, &source, &grant.path)?;
     let target =
         Path::new(if is_secret { "/run/secrets" } else { "/" }).join(grant.text("target")?.as_ref().unwrap_or(&source));
+
     // YAML has already read an unquoted 0440 as a number.
     let radix = if grant.rest.get("mode").is_some_and(Value::is_string) { 8 } else { 10 };
     let parse =
         |text: &str| u32::from_str_radix(text.trim_start_matches("0o"), radix).ok().filter(|mode| *mode <= 0o777);
     let mode = grant.parsed("mode", "a file mode such as 0440", parse)?;
+
     let own_name = definition.text("name")?;
     let external = definition.take("external").filter(|external| *external != false && *external != "false");
     let mut name = dns_label(&format!("{}-{}-{source}", draft.service.name, &section[..section.len() - 1]));
     let mut file = File { path: key(&source), content: Vec::new(), mode: 0o444 };
     let mut is_available = external.is_none();
+
     if let Some(external) = external {
         name = dns_label(&own_name.or_else(|| scalar(external.get("name")?)).unwrap_or(source));
         let kind = if is_secret { "Secret" } else { "ConfigMap" };
@@ -98,7 +107,8 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
             let mut found = read(Path::new(&path))?.unwrap_or_default();
             let found =
                 found.pop().with_context(|| format!("{}: {path} is not a regular file below 1 MB", definition.path))?;
-            (file.content, file.mode) = (found.content, 0o444 | (found.mode & 0o111));
+            file.content = found.content;
+            file.mode = 0o444 | (found.mode & 0o111);
         } else {
             context
                 .result
@@ -106,6 +116,7 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
                 .push(format!("{}: {path} does not exist; the object {name} needs it", definition.path));
         }
     }
+
     // The file belongs to root, so another owner can read it only if everyone in the container can.
     let has_owner = [grant.text("uid")?, grant.text("gid")?].iter().flatten().any(|id| id != "0");
     if has_owner {
@@ -115,6 +126,7 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
         ));
     }
     file.mode = mode.map_or(file.mode, |mode| if has_owner { mode | 0o444 } else { mode });
+
     let mount = Mount { name, target: target.to_string_lossy().into_owned(), is_secret, is_file: true, is_available };
     mount.add(context, draft, &[file]);
     unsupported::report(context, definition)?;
@@ -123,8 +135,12 @@ fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut g
 
 /// Reads a file, or the files below a folder. `None` if they do not fit into one object, or one is not a regular file.
 pub fn read(root: &Path) -> anyhow::Result<Option<Vec<File>>> {
-    let (mut files, mut open, mut bytes, mut seen) = (Vec::new(), vec![root.to_owned()], 0, 0);
-    while let Some(path) = open.pop() {
+    let mut files = Vec::new();
+    let mut pending = vec![root.to_owned()];
+    let mut bytes = 0;
+    let mut entry_count = 0;
+
+    while let Some(path) = pending.pop() {
         let reading = || format!("reading {}", path.display());
         // Files that a container wrote as another user are unreadable, and are data rather than configuration.
         let (metadata, entries) =
@@ -133,12 +149,16 @@ pub fn read(root: &Path) -> anyhow::Result<Option<Vec<File>>> {
                 Err(_) if path != root => return Ok(None),
                 Err(error) => bail!("{}: {error}", reading()),
             };
-        (bytes, seen) = (bytes + if metadata.is_file() { metadata.len() } else { 0 }, seen + 1);
+
+        bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        entry_count += 1;
+        let bytes_max = if path == root { BYTES_MAX } else { FOLDER_BYTES_MAX };
+        if bytes > bytes_max || entry_count > FILES_MAX {
+            return Ok(None);
+        }
+
         match entries {
-            _ if bytes > if path == root { BYTES_MAX } else { FOLDER_BYTES_MAX } || seen > FILES_MAX => {
-                return Ok(None);
-            }
-            Some(entries) => open.extend(entries.flatten().map(|entry| entry.path())),
+            Some(entries) => pending.extend(entries.flatten().map(|entry| entry.path())),
             None if !metadata.is_file() => return Ok(None),
             None => {
                 let below = path.strip_prefix(root)?.to_string_lossy();
@@ -152,6 +172,7 @@ pub fn read(root: &Path) -> anyhow::Result<Option<Vec<File>>> {
             }
         }
     }
+
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(Some(files))
 }
@@ -165,7 +186,9 @@ pub fn bind(context: &Context<'_>, draft: &mut Draft, source: &Path, target: &st
     }];
     let is_private =
         |file: &File| file.mode & 0o004 == 0 || [".env", ".key", ".pem"].iter().any(|end| file.path.ends_with(end));
-    let (name, is_secret) = (for_path(&draft.service.name, target), files.unwrap_or(&absent).iter().any(is_private));
+
+    let name = for_path(&draft.service.name, target);
+    let is_secret = files.unwrap_or(&absent).iter().any(is_private);
     let mount = Mount {
         name,
         target: target.into(),
@@ -197,7 +220,8 @@ struct Mount {
 
 impl Mount {
     fn add(&self, context: &Context<'_>, draft: &mut Draft, files: &[File]) {
-        let (mut content, mut items) = (json!({}), Vec::new());
+        let mut content = json!({});
+        let mut items = Vec::new();
         for file in files {
             let (field, value) = match std::str::from_utf8(&file.content) {
                 Ok(text) if !self.is_secret => ("data", text.to_owned()),
@@ -208,6 +232,7 @@ impl Mount {
             let mode = if self.is_file && file.mode & 0o200 == 0 { file.mode } else { file.mode | 0o044 };
             items.push(json!({"key": key(&file.path), "path": file.path, "mode": mode}));
         }
+
         let name = &self.name;
         let (kind, volume) = match self.is_secret {
             true => ("Secret", json!({"name": name, "secret": {"secretName": name, "items": items}})),
@@ -217,6 +242,7 @@ impl Mount {
         if self.is_available && !draft.service.objects.contains(&object) {
             draft.service.objects.push(object);
         }
+
         let mut mount = json!({"name": name, "mountPath": self.target, "readOnly": true});
         if let Some(file) = files.first().filter(|_| self.is_file) {
             mount["subPath"] = file.path.as_str().into();

@@ -113,6 +113,7 @@ impl Source {
         let env_files: Vec<_> = self.env_files.iter().map(|file| self.working_dir.join(file)).collect();
         let environment = Variables { values: self.environment.clone(), ..Default::default() };
         let project_dir = self.project_dir.as_ref().map(|dir| absolute(&self.working_dir, &dir.to_string_lossy()));
+
         let mut files = self.files.clone();
         if files.is_empty() {
             let variables = with_env_files(&environment, &env_files, &self.working_dir)?;
@@ -123,8 +124,10 @@ impl Source {
             )?;
         }
         let files: Vec<_> = files.iter().map(|file| absolute(&self.working_dir, &file.to_string_lossy())).collect();
+
         let dir = project_dir.unwrap_or_else(|| files[0].parent().unwrap_or(&self.working_dir).to_owned());
         let mut variables = with_env_files(&environment, &env_files, &dir)?;
+
         let mut name = dir.file_name().map_or("default".into(), |name| name.to_string_lossy().into_owned());
         for file in &files {
             if let Some(own) = scalar(&parse(file)?.0["name"]) {
@@ -134,6 +137,7 @@ impl Source {
         let given = self.name.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME"));
         let name = given.filter(|name| !name.is_empty()).cloned().unwrap_or(name);
         variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
+
         Ok((Project { name: dns_label(&name), dir, document: Value::Null, variables, files: files.clone() }, files))
     }
 }
@@ -225,7 +229,7 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value
             normalize(service, dir).map_err(|error| anyhow!("services.{name}.{error:#}"))?;
         }
         for key in ["secrets", "configs"] {
-            members(&mut document, key).for_each(|(_, one)| make_absolute(dir, one.get_mut("file")));
+            members(&mut document, key).for_each(|(_, definition)| make_absolute(dir, definition.get_mut("file")));
         }
         anyhow::Ok(())
     };
@@ -242,6 +246,7 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
         for (name, service) in members(&mut document, "services") {
             *service = extended(&written, name, dir, variables, 0)?;
         }
+
         let mut document = Fields::new(String::new(), document)?;
         for mut include in document.list("include") {
             long_form(&mut include, "path").context("include")?;
@@ -255,7 +260,9 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
 
 fn included(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) -> anyhow::Result<Value> {
     let mut paths = |key| anyhow::Ok(include.texts(key)?.iter().map(|path| absolute(dir, path)).collect::<Vec<_>>());
-    let (files, env_files, own_dir) = (paths("path")?, paths("env_file")?, paths("project_directory")?.pop());
+    let files = paths("path")?;
+    let env_files = paths("env_file")?;
+    let own_dir = paths("project_directory")?.pop();
     let dir = own_dir.or_else(|| Some(files.first()?.parent()?.to_owned())).context("include.path is missing")?;
     let variables = with_env_files(outer, &env_files, &dir)?;
     let document = read_all(&files, &dir, &variables, depth + 1)?;
@@ -276,10 +283,12 @@ fn extended(
         bail!("`extends` names the service {name}, which its file does not define")
     };
     let Some(mut extends) = service.shift_remove("extends") else { return Ok(service.into()) };
+
     let path = format!("services.{name}.extends");
     long_form(&mut extends, "service").context(path.clone())?;
     let mut extends = Fields::new(path, extends)?;
     let parent = extends.required("service")?;
+
     let mut base = match extends.text("file")?.map(|file| absolute(dir, &file)) {
         None => extended(document, &parent, dir, variables, depth + 1)?,
         Some(file) => {
@@ -287,6 +296,7 @@ fn extended(
             extended(&read(&file, dir, variables)?, &parent, dir, variables, depth + 1)?
         }
     };
+
     document.1.remove_replaced(&mut base, &["services", name]);
     merge("", &mut base, service.into());
     Ok(base)

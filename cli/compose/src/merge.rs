@@ -112,6 +112,7 @@ fn short_volume(text: &str) -> anyhow::Result<Value> {
         [source, target, options] if !options.contains('/') => (source, target, options),
         _ => bail!("{text:?} is not SOURCE:TARGET[:OPTIONS] with Linux paths"),
     };
+
     let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
     let mut volume = json!({"type": kind, "source": source, "target": target});
     for option in options.split(',') {

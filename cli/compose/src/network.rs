@@ -28,6 +28,7 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
             "{} allows one container; remove it to scale",
             copy.at("container_name")
         );
+
         let mut aliases =
             Vec::from_iter(draft.fields.text("container_name")?.into_iter().chain(copy.text("hostname")?));
         for (_, mut network) in copy.named("networks")? {
@@ -37,12 +38,15 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
         let links = draft.fields.texts("links")?;
         names.extend(links.iter().filter_map(|link| link.split_once(':')).map(|(to, alias)| (alias.into(), to.into())));
     }
+
     let mut owners = BTreeMap::new();
     for (at, (name, service)) in names.into_iter().enumerate() {
-        let (label, is_own) = (dns_label(&name), at < drafts.len());
+        let label = dns_label(&name);
+        let is_own = at < drafts.len();
         if label != name.to_lowercase().replace('_', "-") {
             context.warn(format!("services.{service}: the name {name} does not resolve in the cluster; use {label}"));
         }
+
         match owners.get(&label) {
             Some(owner) if is_own => bail!("the services {owner} and {service} both become {label}; rename one"),
             Some(owner) if *owner != service => {
@@ -110,6 +114,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     resolver(context, draft)?;
     let hostname = draft.fields.text("hostname")?.map(|name| dns_label(name.split('.').next().unwrap_or_default()));
     let mut networks = draft.fields.named("networks")?;
+
     let is_isolated = match draft.fields.text("network_mode")?.as_deref() {
         Some("host") => {
             draft.is_exclusive = true;
@@ -124,13 +129,16 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             draft.fields.at("network_mode")
         ),
     };
+
     draft.annotate(DOCKER_NETWORK, "true");
     // Some databases name their data after the host.
     draft.pod["hostname"] = hostname.unwrap_or_else(|| draft.service.name.clone()).into();
     if networks.is_empty() && !is_isolated {
         networks.push(("default".into(), Fields::default()));
     }
-    let (mut peers, mut is_internal) = (Vec::new(), true);
+
+    let mut peers = Vec::new();
+    let mut is_internal = true;
     for (name, mut settings) in networks {
         settings.take("aliases");
         let (peer, is_closed) = attach(context, draft, &name)?;
@@ -138,6 +146,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         is_internal &= is_closed;
         unsupported::report(context, settings)?;
     }
+
     let name = &draft.service.name;
     let mut spec =
         json!({"podSelector": {"matchLabels": selector(&context.project.name, name)}, "policyTypes": ["Ingress"]});
@@ -166,6 +175,7 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
             network.path
         ));
     }
+
     let label = format!("{NETWORK_LABEL}{}", shared.unwrap_or_else(|| dns_label(name)));
     let value = if is_shared { "" } else { &context.project.name };
     draft.metadata["labels"][&label] = value.into();
@@ -173,6 +183,7 @@ fn attach(context: &mut Context<'_>, draft: &mut Draft, name: &str) -> anyhow::R
     if is_shared {
         peer["namespaceSelector"] = json!({});
     }
+
     if let Some(driver) = network.text("driver")?.filter(|driver| driver != "bridge" && driver != "overlay") {
         context.warn(format!("{}: {driver:?} is not supported, so the pod network is used", network.at("driver")));
     }
@@ -199,6 +210,7 @@ fn resolver(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> 
         }
         _ => draft.fields.texts("extra_hosts")?,
     };
+
     for host in hosts {
         let (name, ip) = host.split_once(['=', ':']).unwrap_or((&host, ""));
         match ip.trim().trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -208,6 +220,7 @@ fn resolver(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> 
             }
         }
     }
+
     for domain in draft.fields.texts("dns_search")? {
         push(&mut draft.pod["dnsConfig"]["searches"], domain.into());
     }

@@ -26,8 +26,10 @@ enum Place {
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     // All ports are open to the service's networks anyway.
     draft.fields.texts("expose")?;
-    let (path, name) = (draft.fields.at("ports"), draft.service.name.clone());
+    let path = draft.fields.at("ports");
+    let name = draft.service.name.clone();
     let mut places = BTreeMap::<Place, Value>::new();
+
     // A pod in the host's network has its ports there already.
     let has_own_network = draft.pod.get("hostNetwork").is_none();
     for entry in draft.fields.list("ports").into_iter().filter(|_| has_own_network) {
@@ -42,6 +44,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         let protocol =
             port.parsed("protocol", "tcp, udp or sctp", |text| Some(text.to_uppercase()).filter(is_protocol))?;
         let protocol = protocol.unwrap_or("TCP".into());
+
         port.rest.retain(|key, _| !matches!(key.as_str(), "mode" | "name" | "app_protocol"));
         unsupported::report(context, port)?;
         let place = match (address.filter(|address| !address.is_unspecified()), &published) {
@@ -49,6 +52,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             (None, Some(_)) => Place::AllNodes,
             (None, None) => Place::AnyPort,
         };
+
         let published = published.unwrap_or(target.clone());
         ensure!(target.len() == 1 || target.len() == published.len(), "{path}: two ranges differ in length");
         let mut allowed = json!({"protocol": protocol, "port": target.start()});

@@ -8,6 +8,7 @@ use skiff_json::json;
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
     user(draft)?;
     draft.pod["securityContext"]["seccompProfile"] = json!({"type": "RuntimeDefault"});
+
     for (own, key) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
         if draft.fields.is_set(own)? {
             draft.container["securityContext"][key] = true.into();
@@ -19,12 +20,14 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             push(&mut draft.container["securityContext"]["capabilities"][key], name.trim_start_matches("CAP_").into());
         }
     }
+
     for option in draft.fields.texts("security_opt")? {
         security_option(draft, &option)?;
     }
     for (name, value) in pairs(context, &mut draft.fields, "sysctls")? {
         push(&mut draft.pod["securityContext"]["sysctls"], json!({"name": name, "value": value}));
     }
+
     // These values describe what every pod has.
     for (key, usual) in [("userns_mode", "host"), ("runtime", "runc"), ("ipc", "private"), ("ipc", "shareable")] {
         draft.fields.rest.retain(|own, value| own != key || *value != usual);
@@ -38,6 +41,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
             }
         }
     }
+
     // The pod's own PID 1 then reaps orphans.
     if draft.fields.is_set("init")? && draft.pod.get("hostPID").is_none() {
         draft.pod["shareProcessNamespace"] = true.into();
@@ -60,6 +64,7 @@ fn user(draft: &mut Draft) -> anyhow::Result<()> {
             _ => draft.metadata["annotations"][skiff_types::keys::IMAGE_USER] = user.into(),
         }
     }
+
     for group in draft.fields.texts("group_add")? {
         let Some(id) = id(&group) else {
             bail!("{}: give the number of the group {group:?}", draft.fields.at("group_add"))
@@ -70,7 +75,7 @@ fn user(draft: &mut Draft) -> anyhow::Result<()> {
 }
 
 fn security_option(draft: &mut Draft, option: &str) -> anyhow::Result<()> {
-    let shared = &mut draft.pod["securityContext"];
+    let pod_security = &mut draft.pod["securityContext"];
     match option.split_once([':', '=']).unwrap_or((option, "true")) {
         // Kubernetes rejects the setting for a privileged container.
         ("no-new-privileges", "true") if draft.container["securityContext"]["privileged"] == true => {
@@ -78,10 +83,12 @@ fn security_option(draft: &mut Draft, option: &str) -> anyhow::Result<()> {
         }
         ("no-new-privileges", "true") => draft.container["securityContext"]["allowPrivilegeEscalation"] = false.into(),
         ("no-new-privileges", "false") | ("label", "disable") => {}
-        ("seccomp", "unconfined") => shared["seccompProfile"] = json!({"type": "Unconfined"}),
-        ("apparmor", "unconfined") => shared["appArmorProfile"] = json!({"type": "Unconfined"}),
-        ("apparmor", "docker-default") => shared["appArmorProfile"] = json!({"type": "RuntimeDefault"}),
-        ("apparmor", profile) => shared["appArmorProfile"] = json!({"type": "Localhost", "localhostProfile": profile}),
+        ("seccomp", "unconfined") => pod_security["seccompProfile"] = json!({"type": "Unconfined"}),
+        ("apparmor", "unconfined") => pod_security["appArmorProfile"] = json!({"type": "Unconfined"}),
+        ("apparmor", "docker-default") => pod_security["appArmorProfile"] = json!({"type": "RuntimeDefault"}),
+        ("apparmor", profile) => {
+            pod_security["appArmorProfile"] = json!({"type": "Localhost", "localhostProfile": profile})
+        }
         _ => {
             let path = draft.fields.at("security_opt");
             bail!("{path}: {option:?} is not supported; remove it, and set it in the output of `skiff compose convert`")

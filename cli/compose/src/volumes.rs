@@ -24,6 +24,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     for entry in draft.fields.mappings("volumes")? {
         mount(context, draft, entry)?;
     }
+
     for entry in draft.fields.texts("tmpfs")? {
         let (target, options) = entry.split_once(':').unwrap_or((&entry, ""));
         let size = options.split(',').find_map(|option| option.strip_prefix("size="));
@@ -33,6 +34,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         }
         draft.mount(&for_path(&draft.service.name, target), memory(size), json!({"mountPath": target}));
     }
+
     if let Some(size) = draft.fields.bytes("shm_size")? {
         draft.mount(&for_path(&draft.service.name, "/dev/shm"), memory(Some(size)), json!({"mountPath": "/dev/shm"}));
     }
@@ -51,7 +53,8 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
         let adopted = context.result.record.adopted_mounts.get(&draft.service.name);
         // A record that was rebuilt from the workloads has adopted all their mounts.
         let has_own_mount = deployed_mount(context, draft, &target).is_some();
-        let holds_it = |mount: &Value| {
+
+        let covers_target = |mount: &Value| {
             let point = PathBuf::from(clean(meta::str_at(mount, &["mountPath"])));
             let is_adopted = adopted.is_some_and(|points| points.contains(&point))
                 || claims::predates_records(context, meta::str_at(mount, &["name"]));
@@ -67,11 +70,12 @@ pub fn add_image_volumes(context: &mut Context<'_>, draft: &mut Draft) -> anyhow
                 && !context.settings.claims.contains_key(name)
                 && !context.result.fills.contains_key(name)
         };
+
         if let Some(mount) = mounts.iter().find(is_new_claim) {
             draft.service.image_volumes.push((target, meta::str_at(mount, &["name"]).to_owned()));
             continue;
         }
-        if mounts.iter().any(holds_it)
+        if mounts.iter().any(covers_target)
             || keep_deployed_mount(context, draft, &target)?
             || earlier::folder_holds_volume(context, draft, &target)
         {
@@ -199,14 +203,17 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft, target: &str) -> anyhow::
 }
 
 fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> anyhow::Result<()> {
-    let (target, is_read_only) = (entry.required("target")?, entry.is_set("read_only")?);
+    let target = entry.required("target")?;
+    let is_read_only = entry.is_set("read_only")?;
     ensure!(target.starts_with('/'), "{}: the target {target:?} is not an absolute path", entry.path);
     let mut mount = json!({"mountPath": target});
     if is_read_only {
         mount["readOnly"] = true.into();
     }
-    let (mut volume, mut tmpfs, mut options) =
-        (entry.mapping("volume")?, entry.mapping("tmpfs")?, entry.mapping("bind")?);
+
+    let mut volume = entry.mapping("volume")?;
+    let mut tmpfs = entry.mapping("tmpfs")?;
+    let mut options = entry.mapping("bind")?;
     if let Some(path) = volume.text("subpath")? {
         mount["subPath"] = path.into();
     }
@@ -215,6 +222,7 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
         Some("shared" | "rshared") => mount["mountPropagation"] = "Bidirectional".into(),
         _ => {}
     }
+
     let is_copied_up = !volume.is_set("nocopy")?;
     let kind = entry.text("type")?.unwrap_or_else(|| "volume".into());
     let source = match (kind.as_str(), entry.text("source")?) {
@@ -261,6 +269,7 @@ fn named(
     let external = volume.take("external").filter(|external| *external != false && *external != "false");
     let own_name = volume.text("name")?.or_else(|| scalar(external.as_ref()?.get("name")?));
     let name = dns_label(own_name.as_deref().unwrap_or(key));
+
     let is_alike = |other: &&String| *other != key && dns_label(other) == dns_label(key);
     if let Some(other) = context.definitions["volumes"].keys().find(is_alike) {
         bail!("the volumes {key} and {other} would be the same PVC; rename one");
@@ -268,10 +277,13 @@ fn named(
     if let Some(driver) = volume.text("driver")?.filter(|driver| driver != "local") {
         bail!("{}: {driver:?} is not supported; create a PVC, and mark the volume as external", volume.at("driver"));
     }
+
     let mut options = volume.mapping("driver_opts")?;
-    let (kind, device, flags) =
-        (options.text("type")?, options.text("device")?, options.text("o")?.unwrap_or_default());
+    let kind = options.text("type")?;
+    let device = options.text("device")?;
+    let flags = options.text("o")?.unwrap_or_default();
     let flag = |prefix| flags.split(',').find_map(|flag: &str| flag.strip_prefix(prefix));
+
     let source = match (kind.as_deref(), device, flag("addr=")) {
         _ if external.is_some() => {
             if !context.settings.claims.contains_key(&name) {
@@ -309,6 +321,7 @@ fn named(
             options.path
         ),
     };
+
     unsupported::report(context, volume)?;
     Ok(Some(source))
 }

@@ -151,16 +151,20 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     Ok(())
 }
 
-fn resources(context: &mut Context<'_>, draft: &mut Draft, mut all: Fields) -> anyhow::Result<()> {
+fn resources(context: &mut Context<'_>, draft: &mut Draft, mut section: Fields) -> anyhow::Result<()> {
     let cpus = |fields: &mut Fields| {
         let cpus = fields.parsed("cpus", "a number", |text| text.parse::<f64>().ok().filter(|cpus| *cpus >= 0.0))?;
         anyhow::Ok(cpus.filter(|cpus| *cpus > 0.0).map(|cpus| format!("{}m", (cpus * 1000.0).round().max(1.0))))
     };
-    let (mut limits, mut reserved, own) = (all.mapping("limits")?, all.mapping("reservations")?, &mut draft.fields);
+
+    let mut limits = section.mapping("limits")?;
+    let mut reserved = section.mapping("reservations")?;
+    let own = &mut draft.fields;
     let memory = limits.bytes("memory")?.or(own.bytes("mem_limit")?);
     let reserved_memory = reserved.bytes("memory")?.or(own.bytes("mem_reservation")?);
     let amounts =
         [("cpu", cpus(&mut limits)?.or(cpus(own)?), cpus(&mut reserved)?), ("memory", memory, reserved_memory)];
+
     for (name, limit, request) in amounts {
         // Without a request, Kubernetes would reserve the whole limit.
         if let Some(request) = request.or(limit.as_ref().map(|_| "0".into())) {
@@ -170,7 +174,8 @@ fn resources(context: &mut Context<'_>, draft: &mut Draft, mut all: Fields) -> a
             draft.container["resources"]["limits"][name] = limit.into();
         }
     }
-    [limits, reserved, all].into_iter().try_for_each(|rest| unsupported::report(context, rest))
+
+    [limits, reserved, section].into_iter().try_for_each(|rest| unsupported::report(context, rest))
 }
 
 fn placement(context: &mut Context<'_>, draft: &mut Draft, mut placement: Fields) -> anyhow::Result<()> {

@@ -45,11 +45,13 @@ pub async fn request(
     body: Bytes,
 ) -> Result<Response, Failure> {
     let media = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("application/json");
-    let (api, lost) = (upstream.api(), upstream.lost());
+    let api = upstream.api();
+    let lost = upstream.lost();
     let response = tokio::select! {
         response = api.send(method.as_str(), api_path(&uri), media, body) => response?,
         () = lost => return Err(server_lost()),
     };
+
     let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|media| media == "application/json");
     let media = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
     let head = Response::builder().status(response.status()).header(CONTENT_TYPE, media);
@@ -60,7 +62,8 @@ pub async fn request(
 /// Upgrades before it calls the API, because a browser performs one WebSocket handshake at a time.
 pub async fn websocket(State(upstream): State<Upstream>, uri: Uri, upgrade: WebSocketUpgrade) -> Response {
     upgrade.protocols(["skiff"]).on_upgrade(move |mut page| async move {
-        let (api, lost) = (upstream.api(), upstream.lost());
+        let api = upstream.api();
+        let lost = upstream.lost();
         let relay = async {
             if uri.path().starts_with("/socket/") {
                 relay_socket(&api, api_path(&uri), &mut page).await
@@ -68,6 +71,7 @@ pub async fn websocket(State(upstream): State<Upstream>, uri: Uri, upgrade: WebS
                 relay_stream(&api, api_path(&uri), &mut page).await
             }
         };
+
         let result = tokio::select! {
             result = relay => result,
             () = lost => Err(server_lost()),
@@ -96,6 +100,7 @@ async fn relay_stream(api: &Api, path: &str, page: &mut WebSocket) -> Result<(),
 async fn relay_socket(api: &Api, path: &str, page: &mut WebSocket) -> Result<(), Failure> {
     let (mut to_pod, mut from_pod) = api.websocket(path, "v5.channel.k8s.io").await?.split();
     let (mut to_page, mut from_page) = page.split();
+
     let input = async {
         while let Some(Ok(message)) = from_page.next().await {
             if let Message::Binary(data) = message {
@@ -104,6 +109,7 @@ async fn relay_socket(api: &Api, path: &str, page: &mut WebSocket) -> Result<(),
         }
         Ok(())
     };
+
     let output = async {
         while let Some(message) = from_pod.next().await {
             match message? {
@@ -114,6 +120,7 @@ async fn relay_socket(api: &Api, path: &str, page: &mut WebSocket) -> Result<(),
         }
         Ok(())
     };
+
     tokio::select! {
         result = input => result,
         result = output => result,

@@ -38,6 +38,7 @@ impl Dashboard {
         let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}; choose another --port"))?;
         let guard = Arc::new(Guard::new(listener.local_addr()?.port(), Box::new(show_link)));
         let upstream = Upstream::new(api);
+
         let private = local
             .route("/k8s/{*path}", any(proxy::request))
             .route("/stream/{*path}", get(proxy::websocket))
@@ -48,6 +49,7 @@ impl Dashboard {
             .route_layer(from_fn_with_state(upstream.clone(), proxy::cancel_reads))
             .route_layer(from_fn_with_state(guard.clone(), guard::require_session))
             .with_state(upstream.clone());
+
         let routes = Router::new()
             .route("/", get(assets::page))
             .route("/{name}", get(assets::file))
@@ -56,11 +58,13 @@ impl Dashboard {
             .with_state(guard.clone())
             .merge(private)
             .layer(from_fn(guard::same_origin));
+
         let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
         let serve = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(serve.await) });
         tasks.spawn(upstream.clone().monitor());
+
         guard.show_link().await;
         Ok(Dashboard { guard, upstream, _tasks: tasks })
     }

@@ -58,8 +58,10 @@ impl Upstream {
 
     /// Loads the credentials again whenever the server rejects them, as it does when a token expires.
     pub(crate) async fn renew_credentials(self, load: impl Fn() -> anyhow::Result<Api> + Clone + Send + 'static) {
-        let (origin, ca) = (self.origin(), self.api().ca);
+        let origin = self.origin();
+        let ca = self.api().ca;
         let mut pause = RENEWAL_PERIOD;
+
         loop {
             sleep(pause).await;
             let response = timeout(PROBE_TIMEOUT, self.api().send("GET", "/api", "", Default::default())).await;
@@ -67,6 +69,7 @@ impl Upstream {
                 pause = RENEWAL_PERIOD;
                 continue;
             }
+
             // An exec plugin may prompt for a login each time.
             pause = (pause * 2).min(MAX_RENEWAL_PERIOD);
             // The kubeconfig's current context may have changed, and another cluster's credentials must not be sent.
@@ -85,6 +88,7 @@ impl Upstream {
     pub(crate) async fn monitor(self) {
         let first = self.origin();
         let hosts = watch::Sender::new(vec![first.clone()]);
+
         let discover = async {
             loop {
                 if let Ok(Some(found)) = timeout(PROBE_TIMEOUT, servers(&self.api())).await {
@@ -93,6 +97,7 @@ impl Upstream {
                 sleep(DISCOVERY_PERIOD).await;
             }
         };
+
         let check = async {
             loop {
                 let hosts = hosts.borrow().clone();
@@ -100,12 +105,14 @@ impl Upstream {
                 sleep(PROBE_PERIOD).await;
             }
         };
+
         tokio::join!(discover, check);
     }
 
     async fn check(&self, mut hosts: Vec<String>) {
         let current = self.api();
         hosts.retain(|host| host != current.host());
+
         let outcome = std::sync::OnceLock::new();
         let own = async {
             let result = probe(&current).await;
@@ -117,16 +124,19 @@ impl Upstream {
             probe(&api).await.is_ok_and(|is_ready| is_ready).then_some(api).ok_or(())
         });
         let ready = select_ok(others.map(|other| other.boxed()).chain([own.boxed()])).await.map(|(api, _)| api);
+
         let host = ready.as_ref().unwrap_or(&current).host();
         let (problem, is_lost) = match (&ready, outcome.get()) {
             (Ok(_), _) => (None, host != current.host()),
             (Err(()), Some(Err(error))) => (Some(error.clone()), true),
             (Err(()), _) => (Some("the server is not ready; it may have lost quorum".into()), false),
         };
+
         self.0.send_if_modified(|now| {
             let is_changed = is_lost || now.problem != problem;
             now.generation += u64::from(is_lost);
-            (now.api, now.problem) = (now.api.at(host.to_owned()), problem);
+            now.api = now.api.at(host.to_owned());
+            now.problem = problem;
             is_changed
         });
     }

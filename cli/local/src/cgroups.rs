@@ -27,7 +27,8 @@ pub fn bases() -> Result<Vec<PathBuf>> {
 /// On cgroup v2, creates the instance's cgroup and moves the parent's processes to a leaf.
 pub fn prepare(groups: &[PathBuf], instance: &str) -> Result<()> {
     for base in groups.iter().filter(|base| can_delegate(base)) {
-        let (leaf, ours) = (base.join(LEAF), base.join("skiff").join(instance));
+        let leaf = base.join(LEAF);
+        let ours = base.join("skiff").join(instance);
         for dir in [&leaf, &ours] {
             fs::create_dir_all(dir).with_context(|| format!("create the cgroup {}", dir.display()))?;
         }
@@ -116,12 +117,14 @@ fn restore_from_leaf(base: &Path) -> Result<()> {
     if !leaf.is_dir() {
         return Ok(());
     }
+
     let control = base.join("cgroup.subtree_control");
     let given = fs::read_to_string(&control)?;
     let back: Vec<String> = given.split_whitespace().map(|controller| format!("-{controller}")).collect();
     if !back.is_empty() {
         fs::write(&control, back.join(" "))?;
     }
+
     move_all(&leaf, base)?;
     Ok(remove_tree(&leaf)?)
 }

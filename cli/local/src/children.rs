@@ -47,12 +47,14 @@ impl Children {
         if self.is_running(&spec.name) {
             bail!("{} is already running", spec.name);
         }
+
         let (program, arguments) = spec.argv.split_first().context("the command line is empty")?;
         let log = File::options().create(true).append(true).open(&spec.log);
         let log = log.with_context(|| format!("open the log {}", spec.log.display()))?;
         let mut command = Command::new(program);
         command.args(arguments).envs(&spec.env);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+
         let fd = namespace.as_fd().as_raw_fd();
         // SAFETY: setns and setsid are plain system calls, and the descriptor stays open in the child until execve.
         unsafe {
@@ -63,6 +65,7 @@ impl Children {
                 Ok(())
             });
         }
+
         let child = command.spawn().with_context(|| format!("start {} ({program})", spec.name))?;
         let pid = Pid::from_raw(child.id() as i32);
         self.by_name.insert(spec.name.clone(), Child { spec, pid: Some(pid), ended: None });
@@ -91,6 +94,7 @@ impl Children {
                     return names;
                 }
             };
+
             if let Some((name, child)) = self.by_name.iter_mut().find(|(_, child)| child.pid == Some(pid)) {
                 child.pid = None;
                 child.ended = Some(how);

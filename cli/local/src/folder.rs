@@ -131,8 +131,10 @@ impl Folder {
     /// # Errors
     /// Fails if there are too many nodes, or if an unrelated file has a name that a new node needs.
     pub fn grow(&mut self, servers: usize, agents: usize) -> Result<()> {
-        let (servers, agents) = (servers.max(self.manifest.servers), agents.max(self.manifest.agents));
+        let servers = servers.max(self.manifest.servers);
+        let agents = agents.max(self.manifest.agents);
         plan::check_size(servers, agents)?;
+
         let known = self.nodes();
         for node in node_names(servers, agents).iter().filter(|node| !known.contains(node)) {
             let files = [self.dir.join(node), self.dir.join(format!("{node}.log"))];
@@ -142,17 +144,21 @@ impl Folder {
                 bail!("cannot add the node {node}: {} does not belong to the cluster; move it away", taken.display());
             }
         }
-        (self.manifest.servers, self.manifest.agents) = (servers, agents);
+
+        self.manifest.servers = servers;
+        self.manifest.agents = agents;
         self.save()
     }
 
     /// Writes the manifest atomically, if it has changed.
     pub fn save(&self) -> Result<()> {
-        let (file, unfinished) = (self.dir.join(MANIFEST), self.dir.join(UNFINISHED));
+        let file = self.dir.join(MANIFEST);
+        let unfinished = self.dir.join(UNFINISHED);
         let bytes = skiff_json::to_vec_pretty(&self.manifest)?;
         if fs::read(&file).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
+
         let write = || -> io::Result<()> {
             let mut new = File::create(&unfinished)?;
             new.write_all(&bytes)?;
@@ -179,11 +185,13 @@ impl Folder {
             let log = self.dir.join(format!("{node}.log"));
             absent_is_ok(fs::remove_file(&log), &log)?;
         }
+
         let cache = self.dir.join(BINARY_CACHE);
         absent_is_ok(skiff_runtime::remove_dir_all(&cache), &cache)?;
         for file in FILES.map(|name| self.dir.join(name)) {
             absent_is_ok(fs::remove_file(&file), &file)?;
         }
+
         if !self.manifest.keep_folder {
             let _ = fs::remove_dir(&self.dir);
         }

@@ -62,13 +62,15 @@ async fn proxy_connection(
         let last = last_server.lock();
         candidates.sort_by_key(|(name, _)| *name != *last);
     }
+
     let _ = client.set_nodelay(true);
     let mut hello = Vec::new();
     let count = candidates.len();
     for (n, (name, address)) in candidates.into_iter().enumerate() {
         let Ok(mut server) = dial(&switch, (address, API_PORT).into()).await else { continue };
         let _ = server.set_nodelay(true);
-        let left = async {
+
+        let server_left = async {
             while live.borrow_and_update().contains_key(&name) {
                 if live.changed().await.is_err() {
                     return;
@@ -76,20 +78,22 @@ async fn proxy_connection(
             }
         };
         let is_last = n + 1 == count;
-        tokio::pin!(left);
+        tokio::pin!(server_left);
+
         let outcome = tokio::select! {
             outcome = first_exchange(&mut client, &mut server, &mut hello, is_last) => outcome,
-            () = &mut left => FirstExchange::NoResponse,
+            () = &mut server_left => FirstExchange::NoResponse,
         };
         match outcome {
             FirstExchange::NoResponse => continue,
             FirstExchange::ClientLeft => return,
             FirstExchange::Responded => {}
         }
+
         last_server.lock().clone_from(&name);
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
-            () = left => {}
+            () = server_left => {}
         }
         return;
     }
@@ -112,12 +116,15 @@ async fn first_exchange(
     hello: &mut Vec<u8>,
     is_last: bool,
 ) -> FirstExchange {
-    let (mut from_client, mut from_server) = ([0; 4096], [0; 4096]);
-    let within = |hello: &[u8]| (!is_last && !hello.is_empty()).then(|| Instant::now() + RESPONSE_TIMEOUT);
+    let mut from_client = [0; 4096];
+    let mut from_server = [0; 4096];
+    let deadline_for = |hello: &[u8]| (!is_last && !hello.is_empty()).then(|| Instant::now() + RESPONSE_TIMEOUT);
+
     if server.write_all(hello).await.is_err() {
         return FirstExchange::NoResponse;
     }
-    let mut deadline = within(hello);
+    let mut deadline = deadline_for(hello);
+
     loop {
         tokio::select! {
             read = server.read(&mut from_server) => match read {
@@ -133,7 +140,7 @@ async fn first_exchange(
                     if server.write_all(&from_client[..count]).await.is_err() {
                         return FirstExchange::NoResponse;
                     }
-                    deadline = deadline.or_else(|| within(hello));
+                    deadline = deadline.or_else(|| deadline_for(hello));
                 }
                 _ => return FirstExchange::ClientLeft,
             },

@@ -73,11 +73,13 @@ impl Host {
         if !nix::unistd::geteuid().is_root() {
             bail!("a local cluster creates namespaces and network devices, which needs root: run it with sudo");
         }
+
         let _held = registry::lock(&config.registry)?;
         registry::sweep(&config.registry)?;
         let others = registry::all(&config.registry);
         let dir = std::path::absolute(&config.dir).with_context(|| format!("resolve {}", config.dir.display()))?;
         ensure_not_running(&others, &config.instance, &dir)?;
+
         let groups = cgroups::bases()?;
         cgroups::remove(&groups, &config.instance)?;
         registry::remove_device(&config.instance)?;
@@ -85,6 +87,7 @@ impl Host {
             Some(subnet) => subnet,
             None => choose_subnet(&others)?,
         };
+
         fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
         let socket = dir.join(SOCKET);
         let spec = SupervisorSpec {
@@ -99,10 +102,12 @@ impl Host {
         let spec_path = dir.join(SPEC);
         fs::write(&spec_path, skiff_json::to_vec_pretty(&spec)?)
             .with_context(|| format!("write {}", spec_path.display()))?;
+
         cgroups::prepare(&groups, &config.instance)?;
         let mut argv = config.supervisor_args.clone();
         argv.push(spec_path.display().to_string());
         let Launched { pid, lifeline, ready } = launch::launch(&argv, &dir.join(LOG), &dir.join(BINARY_CACHE))?;
+
         let started = registry::started(pid.as_raw()).unwrap_or_default();
         let record = Record {
             instance: config.instance,
@@ -114,6 +119,7 @@ impl Host {
             groups,
         };
         registry::save(&config.registry, &record)?;
+
         let lifeline = config.tied.then_some(lifeline);
         let mut host = Host { record, socket, registry: config.registry, subnet, port: 0, lifeline, child: true };
         match read_ready(ready) {
@@ -149,7 +155,8 @@ impl Host {
         let dir = std::path::absolute(dir).with_context(|| format!("resolve {}", dir.display()))?;
         let record = registry::all(registry).into_iter().find(|record| record.is_in(&dir) && record.is_alive());
         let Some(record) = record else { return Ok(None) };
-        let (socket, subnet) = (record.dir.join(SOCKET), record.subnet.parse()?);
+        let socket = record.dir.join(SOCKET);
+        let subnet = record.subnet.parse()?;
         Ok(Some(Host { socket, record, registry: registry.to_owned(), subnet, port: 0, lifeline: None, child: false }))
     }
 

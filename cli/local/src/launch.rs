@@ -33,12 +33,14 @@ pub fn launch(argv: &[String], log: &Path, binary_cache: &Path) -> Result<Launch
     for arg in argv {
         args.push(text(arg)?);
     }
+
     let mut variables: BTreeMap<_, _> = std::env::vars_os().collect();
     variables.entry(skiff_runtime::BINARY_CACHE.into()).or_insert_with(|| binary_cache.into());
     let environment: Vec<CString> = variables
         .iter()
         .filter_map(|(key, value)| CString::new([key.as_bytes(), b"=", value.as_bytes()].concat()).ok())
         .collect();
+
     let mut argv: Vec<*const libc::c_char> = args.iter().map(|arg| arg.as_ptr()).collect();
     argv.push(std::ptr::null());
     let mut envp: Vec<*const libc::c_char> = environment.iter().map(|entry| entry.as_ptr()).collect();
@@ -52,6 +54,7 @@ pub fn launch(argv: &[String], log: &Path, binary_cache: &Path) -> Result<Launch
         .with_context(|| format!("open the log {}", log.display()))?;
     let (lifeline_end, lifeline) = pipe2(OFlag::O_CLOEXEC).context("create a pipe")?;
     let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC).context("create a pipe")?;
+
     // Duplicate to high numbers first, so that one `dup2` never overwrites another's source.
     let redirects = [
         (dup_high(&dev_null)?, 0),

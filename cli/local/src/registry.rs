@@ -132,12 +132,14 @@ pub fn sweep(folder: &Path) -> Result<Vec<Record>> {
 pub fn clean_up(folder: &Path, record: &Record) -> Result<()> {
     cgroups::remove(&record.groups, &record.instance)?;
     remove_device(&record.instance)?;
+
     let ignore_missing = |result: io::Result<()>| match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
     let socket = record.dir.join(SOCKET);
     ignore_missing(fs::remove_file(&socket)).with_context(|| format!("remove {}", socket.display()))?;
+
     if record.temporary {
         match Folder::find(&record.dir)? {
             Some(cluster) => drop(cluster.remove()?),
@@ -149,6 +151,7 @@ pub fn clean_up(folder: &Path, record: &Record) -> Result<()> {
             None => {}
         }
     }
+
     let path = folder.join(format!("{}.json", record.instance));
     ignore_missing(fs::remove_file(&path)).with_context(|| format!("remove {}", path.display()))
 }

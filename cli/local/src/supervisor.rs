@@ -40,11 +40,12 @@ pub fn supervisor_main(spec: &Path) -> Result<()> {
     if std::process::id() != 1 {
         bail!("the local cluster's supervisor must be started by skiff up or skiff demo");
     }
+
     // SAFETY: the parent set up these two descriptors exclusively for this process.
     let (lifeline, mut ready) = unsafe { (File::from_raw_fd(LIFELINE_FD), File::from_raw_fd(READY_FD)) };
-    let mut report = |respond: &Ready| -> Result<()> { Ok(ready.write_all(&skiff_json::to_vec(respond)?)?) };
-    let prepared = prepare(spec);
-    match prepared {
+    let mut report = |message: &Ready| -> Result<()> { Ok(ready.write_all(&skiff_json::to_vec(message)?)?) };
+
+    match prepare(spec) {
         Ok((runtime, supervisor, listeners)) => {
             report(&Ready::Yes { port: supervisor.port })?;
             drop(ready);
@@ -79,25 +80,27 @@ type PendingRequest = (Request, oneshot::Sender<Response>);
 fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listeners)> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
     let spec: SupervisorSpec = skiff_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
+
     // /proc is still the parent's, so this yields the PID in the root namespace.
     let own = std::fs::read_link("/proc/self").context("read /proc/self")?;
     let pid = own.to_str().and_then(|name| name.parse().ok()).context("understand /proc/self")?;
     isolate_mounts()?;
+
     let subnet: Cidr = spec.subnet.parse()?;
     let mut switch = Switch::new(subnet)?;
     if spec.uplink {
         switch.add_uplink(&spec.instance).context("connect the local cluster to this machine's network")?;
         skiff_network::firewall::start_for_uplink(&spec.instance, subnet)?;
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let listeners = runtime.block_on(bind_listeners(&spec))?;
     let port = listeners.api.local_addr().context("get the API port")?.port();
-    let (live, publisher) = (watch::Sender::new(LiveServers::new()), Publisher::default());
-    Ok((
-        runtime,
-        Supervisor { spec, pid, port, started: Instant::now(), switch, children: Children::default(), live, publisher },
-        listeners,
-    ))
+    let live = watch::Sender::new(LiveServers::new());
+    let publisher = Publisher::default();
+    let supervisor =
+        Supervisor { spec, pid, port, started: Instant::now(), switch, children: Children::default(), live, publisher };
+    Ok((runtime, supervisor, listeners))
 }
 
 /// Nodes keep their attachments of replicated volumes there, which end with the cluster's processes.
@@ -139,10 +142,13 @@ async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -
     tokio::spawn(forward::serve(listeners.api, switch, supervisor.live.subscribe()));
     let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(64);
     tokio::spawn(listen(listeners.control, requests_tx));
+
     let mut ended = signal(SignalKind::child()).context("watch for exited processes")?;
     let mut stop = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
     let mut parent = tokio::task::spawn(parent_gone(lifeline, supervisor.spec.tied));
-    let (mut relays, uplink) = (Relays::default(), supervisor.spec.uplink);
+    let mut relays = Relays::default();
+    let uplink = supervisor.spec.uplink;
+
     loop {
         if uplink {
             relays.reconcile(supervisor.switch.ports().iter().map(|(name, port)| (name, &port.namespace)));
@@ -156,11 +162,11 @@ async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -
                 }
             }
             Some((request, respond)) = requests.recv() => {
-                let last = matches!(request, Request::Shutdown);
+                let is_shutdown = matches!(request, Request::Shutdown);
                 let reply = supervisor.respond(request).await.unwrap_or_else(|error| Response::Failed(format!("{error:#}")));
                 // The client may have disconnected.
                 let _ = respond.send(reply);
-                if last {
+                if is_shutdown {
                     // Let the response be sent before this process exits.
                     tokio::task::yield_now().await;
                     return Ok(());
@@ -281,6 +287,7 @@ impl Supervisor {
                 namespace_fd: port.fd(),
             }
         });
+
         Status {
             instance: self.spec.instance.clone(),
             pid: self.pid,

@@ -87,10 +87,13 @@ impl Switch {
         self.rt.add_veth(near_end, far_end, MTU, "")?;
         let link = up(&mut self.rt, name)?;
         self.rt.set_master(link.index, self.bridge)?;
-        let (subnet, uplink) = (self.subnet, self.uplink.is_some());
+
+        let subnet = self.subnet;
+        let uplink = self.uplink.is_some();
         netns::inside_file(&namespace, || -> Result<()> {
             let mut rt = Rt::open()?;
             up(&mut rt, "lo")?;
+
             // Addresses are unique, and duplicate address detection would delay IPv6 by two seconds. A kernel without
             // IPv6 lacks this sysctl.
             let has_ipv6 = netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/accept_dad"), "0").is_ok()
@@ -105,6 +108,7 @@ impl Switch {
                 prefix: subnet.prefix(),
                 scope: libc::RT_SCOPE_UNIVERSE,
             })?;
+
             if uplink {
                 let everywhere = Cidr::around(Ipv4Addr::UNSPECIFIED, 0);
                 let via = subnet.nth(plan::UPLINK_HOST);
@@ -112,6 +116,7 @@ impl Switch {
             }
             Ok(())
         })??;
+
         Ok(Port { namespace, address: ip, cut: None })
     }
 
@@ -152,9 +157,11 @@ impl Switch {
         root.add_veth(near_end, far_end, MTU, "")?;
         let link = up(&mut root, &name)?;
         root.add_address(address(link.index, self.subnet, plan::UPLINK_HOST)?)?;
+
         let other = up(&mut self.rt, "uplink")?;
         self.rt.set_master(other.index, self.bridge)?;
         netns::set_parameter("net/ipv4/ip_forward", "1")?;
+
         let mut nft = Nft::open()?;
         let mut batch = Batch::new(Family::Ipv4, &name);
         batch.add_owned_table();
@@ -164,6 +171,7 @@ impl Switch {
         rule.extend(Expr::within(Load::Destination, self.subnet, false));
         rule.push(Expr::Masquerade);
         batch.add_rule("postrouting", &rule);
+
         // A node replies through its default route to probes from a node that it does not know yet. Those packets must
         // not leave this machine.
         let hook = Hook { kind: Kind::Filter, number: 2, priority: 0, device: None, drop: false };
@@ -172,6 +180,7 @@ impl Switch {
         rule.extend(Expr::within(Load::Source, self.subnet, false));
         rule.push(Expr::Verdict(Verdict::Drop));
         batch.add_rule("forward", &rule);
+
         nft.commit("masquerade the local cluster", batch)?;
         self.uplink = Some(nft);
         Ok(())

@@ -66,6 +66,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         draft.fields.rest.insert("scale".into(), 0.into());
         return Ok(());
     }
+
     if routers.is_empty() || own.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
         return Ok(());
     }
@@ -101,6 +102,7 @@ fn route(context: &Context<'_>, draft: &Draft, own: &Labels, name: &str, router:
         context.project.document["services"].as_object().into_iter().flat_map(|all| all.values()).collect();
     let all = services.iter().flat_map(|service| [&service["labels"], &service["deploy"]["labels"]]).flat_map(labels);
     let defined = section(&all.collect(), "middlewares");
+
     let mut effects = Effects::default();
     for (key, value) in router {
         let is_public = || value.to_lowercase().split(',').any(|name| PUBLIC_ENTRY_POINTS.contains(&name.trim()));
@@ -112,6 +114,7 @@ fn route(context: &Context<'_>, draft: &Draft, own: &Labels, name: &str, router:
             effects.closed_by = Some("its TLS options may require client certificates".into());
         }
     }
+
     for proxy in services.iter().filter(|service| is_traefik(meta::str_at(service, &["image"]))) {
         let settings = format!("{} {}", proxy["command"], proxy["environment"]).to_lowercase().replace('_', ".");
         if settings.contains(".http.middlewares") {
@@ -221,6 +224,7 @@ fn fill_ingress(ingress: &mut Value, matched: &Match, route: &Route, backend: &s
     let name = meta::name(ingress).to_owned();
     let mut path = matched.path.clone().unwrap_or_default();
     let mut annotate = |key: &str, value: &str| meta::set_annotation(ingress, &format!("{NGINX}/{key}"), value);
+
     if effects.closed_by.is_some() {
         annotate("denylist-source-range", "0.0.0.0/0,::/0");
     }
@@ -239,6 +243,7 @@ fn fill_ingress(ingress: &mut Value, matched: &Match, route: &Route, backend: &s
     }
     // Traefik limits no upload.
     annotate("proxy-body-size", "0");
+
     if let Some(prefix) = effects.stripped_prefixes.iter().find(|prefix| path.starts_with(*prefix)) {
         let rest = path[prefix.len()..].trim_start_matches('/');
         annotate("rewrite-target", &if matched.is_exact { format!("/{rest}") } else { "/$1".into() });

@@ -40,6 +40,7 @@ impl Variables {
     fn expand(&self, mut text: &str, earlier: &[(String, String)], depth: usize) -> anyhow::Result<String> {
         ensure!(depth < DEPTH_MAX, "variables are nested more than {DEPTH_MAX} deep");
         let mut out = String::new();
+
         while let Some((before, rest)) = text.split_once('$') {
             out += before;
             let length = name_length(rest);
@@ -65,6 +66,7 @@ impl Variables {
             Some(operator) => (operator, value.filter(|value| !value.is_empty())),
             None => (modifier, value),
         };
+
         let operand = || self.expand(&operator[1..], earlier, depth + 1);
         match (operator.chars().next(), value) {
             _ if name.is_empty() => bail!("`${{` needs a variable name; write `$$` for a dollar sign"),
@@ -90,7 +92,9 @@ impl Variables {
     /// Errors quote no text, because it may be a password.
     fn parse(&self, text: &str, is_raw: bool) -> anyhow::Result<Vec<(String, String)>> {
         let text = text.replace("\r\n", "\n");
-        let (mut found, mut rest) = (Vec::new(), text.trim_start());
+        let mut found = Vec::new();
+        let mut rest = text.trim_start();
+
         while let Some(line) = rest.lines().next() {
             let number = || format!("line {}", 1 + text[..text.len() - rest.len()].matches('\n').count());
             let end = line.find(['=', ':']).unwrap_or(line.len());
@@ -103,8 +107,9 @@ impl Variables {
                 if end < line.len() && is_raw {
                     value = Some(line[end + 1..].to_owned());
                 } else if end < line.len() {
-                    let parsed = self.value(&rest[end + 1..], &found).with_context(number)?;
-                    (value, after) = (Some(parsed.0), parsed.1);
+                    let (parsed, remainder) = self.value(&rest[end + 1..], &found).with_context(number)?;
+                    value = Some(parsed);
+                    after = remainder;
                 }
                 found.extend(value.map(|value| (name.to_owned(), value)));
             }
@@ -121,12 +126,16 @@ impl Variables {
             let value = line.split(" #").next().unwrap_or_default().trim_end();
             return Ok((self.expand(value, earlier, 0)?, &text[line.len()..]));
         };
-        let (mut value, mut characters) = (String::new(), text[1..].chars());
+
+        let mut value = String::new();
+        let mut characters = text[1..].chars();
         while let Some(character) = characters.next() {
             if character == quote {
                 return Ok((if quote == '"' { self.expand(&value, earlier, 0)? } else { value }, characters.as_str()));
             }
-            match (character == '\\').then(|| characters.next()).flatten() {
+
+            let escaped = if character == '\\' { characters.next() } else { None };
+            match escaped {
                 None => value.push(character),
                 Some(escaped) if escaped == quote => value.push(quote),
                 Some('n') if quote == '"' => value.push('\n'),
