@@ -46,7 +46,8 @@ impl<W: Write> Writer<W> {
 
     /// Adds a stream and returns its last bytes. The inner error is the stream's, after which the archive can continue.
     pub fn add_stream(&mut self, name: &str, mut stream: impl Read) -> io::Result<io::Result<Vec<u8>>> {
-        let (mut part, mut tail) = (Vec::new(), Vec::new());
+        let mut part = Vec::new();
+        let mut tail = Vec::new();
         for number in 0u64.. {
             part.clear();
             if let Err(error) = stream.by_ref().take(PART_BYTES).read_to_end(&mut part) {
@@ -140,6 +141,7 @@ fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> 
     let mut input = BufReader::new(decrypt(input, identities)?);
     let is_gzip = input.fill_buf().map_err(damaged)?.starts_with(&[0x1f, 0x8b]);
     ensure!(is_gzip, "this is not a Skiff backup; use a file from `skiff backup create` or `skiff backup list`");
+
     let mut tar = tar::Archive::new(GzDecoder::new(input));
     let mut entries = tar.entries().map_err(damaged)?;
     let mut first = entries.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into())).map_err(damaged)?;
@@ -148,6 +150,7 @@ fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> 
         "this archive is not from `skiff backup create`; if it is a copy of a data directory, extract it with tar"
     );
     let manifest = parse_manifest(&document(&mut first)?)?;
+
     let mut summary = None;
     for entry in entries {
         let mut entry = entry.map_err(damaged)?;
@@ -160,6 +163,7 @@ fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> 
             file => visit(file, &mut entry)?,
         }
     }
+
     let mut rest = tar.into_inner();
     io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
     io::copy(&mut rest.into_inner(), &mut io::sink()).map_err(damaged)?;

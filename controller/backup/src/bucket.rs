@@ -64,6 +64,7 @@ impl Bucket {
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         anyhow::ensure!(name.chars().all(is_valid), "{name:?} is not a bucket name; give a host as the S3 endpoint");
+
         let mut builder = AmazonS3Builder::new()
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
             .with_disable_bulk_delete(true)
@@ -82,6 +83,7 @@ impl Bucket {
             anyhow::ensure!(is_url, "the S3 endpoint {endpoint:?} is not of the form https://HOST[:PORT]");
             builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
         }
+
         Ok(Bucket { builder, name: name.into(), path: Path::parse(path)? })
     }
 

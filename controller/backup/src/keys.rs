@@ -83,6 +83,7 @@ pub(crate) fn decrypt<'r>(mut input: impl Read + 'r, identities: &Identities) ->
     if !is_encrypted {
         return Ok(Box::new(input));
     }
+
     ensure!(!identities.0.is_empty(), "the backup is encrypted; pass the file of its private key with --identity");
     let keys = identities.0.iter().map(|key| &**key as &dyn age::Identity);
     match age::Decryptor::new(input).and_then(|decryptor| decryptor.decrypt(keys)) {

@@ -82,8 +82,10 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
     };
     let stored = |entry: std::fs::DirEntry| {
         let file = entry.metadata().ok().filter(std::fs::Metadata::is_file)?;
-        let (location, modified) = (entry.path().display().to_string(), file.modified().ok()?.try_into().ok()?);
-        Some(Stored { location, server: None, bytes: file.len(), modified }).filter(|one| !one.name().starts_with('.'))
+        let location = entry.path().display().to_string();
+        let modified = file.modified().ok()?.try_into().ok()?;
+        Some(Stored { location, server: None, bytes: file.len(), modified })
+            .filter(|stored| !stored.name().starts_with('.'))
     };
     Ok(entries.flatten().filter_map(stored).collect())
 }

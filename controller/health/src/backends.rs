@@ -100,7 +100,8 @@ fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
         None => Some(port.port),
         Some(IntOrString::Int(number)) => Some(*number),
         Some(IntOrString::String(name)) => {
-            let mut declared = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|one| &one.ports);
+            let mut declared =
+                pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|container| &container.ports);
             declared.find(|port| port.name.as_ref() == Some(name)).map(|named| named.container_port)
         }
     }
@@ -135,7 +136,7 @@ impl<'o> PortChecks<'o> {
         let report = self.seen.report_of(pod);
         let mut closed = report.iter().flat_map(|report| &report.closed_ports);
         if let Some(closed) =
-            closed.find(|one| one.port == number && one.pod == key.name && one.namespace == key.namespace)
+            closed.find(|entry| entry.port == number && entry.pod == key.name && entry.namespace == key.namespace)
         {
             return Some(if closed.is_loopback_only {
                 PortFault::LoopbackOnly(number)

@@ -86,7 +86,8 @@ fn of_images(server: &ServerStatus) -> Option<Problem> {
 
 fn of_objects(status: &ClusterStatus) -> Option<Problem> {
     let mut exports = status.exports.0.get(OBJECTS).into_iter().flatten().filter(|copy| is_recent(status, copy));
-    let is_on_a_server = |copy: &GoodCopy| status.servers.iter().any(|one| copy.machine.as_ref() == Some(&one.server));
+    let is_on_a_server =
+        |copy: &GoodCopy| status.servers.iter().any(|known| copy.machine.as_ref() == Some(&known.server));
     if status.are_objects_excluded || exports.any(|copy| !is_on_a_server(copy)) {
         return None;
     }

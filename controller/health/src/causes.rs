@@ -26,13 +26,15 @@ pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
     problems.iter_mut().for_each(|problem| keep_cause(problem, findings));
 
     // The cluster and a machine have unrelated problems, so a chain ends there.
-    let links = problems.iter().filter(|one| !one.subject.is_machine() && one.subject != Subject::cluster());
-    let links = links.filter(|one| one.kind != Kind::NotBackedUp && one.kind != Kind::BackupOnSameMachine);
-    let links: BTreeMap<_, _> = links.filter_map(|one| Some((one.subject.clone(), one.cause.clone()?))).collect();
+    let links =
+        problems.iter().filter(|problem| !problem.subject.is_machine() && problem.subject != Subject::cluster());
+    let links = links.filter(|problem| problem.kind != Kind::NotBackedUp && problem.kind != Kind::BackupOnSameMachine);
+    let links: BTreeMap<_, _> =
+        links.filter_map(|problem| Some((problem.subject.clone(), problem.cause.clone()?))).collect();
     let lost_with_quorum: BTreeSet<_> = problems
         .iter()
-        .filter(|one| one.subject.is_machine() && one.cause.is_some())
-        .map(|one| one.subject.clone())
+        .filter(|problem| problem.subject.is_machine() && problem.cause.is_some())
+        .map(|problem| problem.subject.clone())
         .collect();
 
     for cause in problems.iter_mut().filter_map(|problem| problem.cause.as_mut()) {
@@ -63,7 +65,7 @@ fn keep_cause(problem: &mut Problem, findings: &mut Findings<'_>) {
 }
 
 fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
-    let quorum = findings.problems.iter().find(|one| one.kind == Kind::QuorumLost);
+    let quorum = findings.problems.iter().find(|problem| problem.kind == Kind::QuorumLost);
     let soon_after = problem.since.checked_add(TOGETHER).ok()?;
     let broken_machine = |name: &str| Some(Subject::machine(name)).filter(|machine| findings.is_broken(machine));
 
@@ -89,9 +91,10 @@ fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
 
 /// The servers share one bucket, so their failing backups belong to the incident of the first one.
 fn first_failing_backups(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
-    let is_of_server = |one: &Problem| one.kind == Kind::BackupFailing && one.subject.kind == SubjectKind::Backups;
-    let failing = findings.problems.iter().filter(|one| is_of_server(one));
-    let first = failing.min_by_key(|one| (one.since, &one.subject))?;
+    let is_of_server =
+        |problem: &Problem| problem.kind == Kind::BackupFailing && problem.subject.kind == SubjectKind::Backups;
+    let failing = findings.problems.iter().filter(|problem| is_of_server(problem));
+    let first = failing.min_by_key(|problem| (problem.since, &problem.subject))?;
     is_of_server(problem).then(|| first.subject.clone())
 }
 

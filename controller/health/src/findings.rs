@@ -68,7 +68,7 @@ impl<'m> Findings<'m> {
 
     /// The machine whose critical problem began last, if that was shortly before `time`.
     pub fn machine_broken_before(&self, time: Timestamp) -> Option<Subject> {
-        let machines = self.troubled.range(Subject::machine("")..).take_while(|(one, _)| one.is_machine());
+        let machines = self.troubled.range(Subject::machine("")..).take_while(|(subject, _)| subject.is_machine());
         let broken = machines.filter(|(_, (severity, since))| {
             *severity == Severity::Critical && *since <= time && time.duration_since(*since) < AFTERMATH
         });

@@ -53,7 +53,11 @@ struct Fault {
 }
 
 fn failure(job: Job) -> Option<Fault> {
-    let failed = job.status?.conditions?.into_iter().find(|one| one.type_ == "Failed" && one.status == "True")?;
+    let failed = job
+        .status?
+        .conditions?
+        .into_iter()
+        .find(|condition| condition.type_ == "Failed" && condition.status == "True")?;
     Some(Fault { since: failed.last_transition_time.map(|time| time.0), state: "has failed", evidence: failed.message })
 }
 

@@ -60,7 +60,7 @@ fn absence(seen: &Observations, name: &str, node: &Node) -> Option<(Absence, Tim
     let is_heard_by_none = seen.server_reports().all(|(_, server)| server.silent_nodes.iter().any(|node| node == name));
 
     // Without a quorum, the condition may be outdated.
-    let suspected = suspicion::condition(node).filter(|one| one.status != "False" && seen.has_quorum());
+    let suspected = suspicion::condition(node).filter(|condition| condition.status != "False" && seen.has_quorum());
     if suspected.is_none() && !(missed >= limit && is_heard_by_none) {
         return None;
     }
@@ -159,7 +159,9 @@ fn of_present(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
     }
 
     let has_ingresses = seen.view.served_ingresses().next().is_some() && !ingress::ports(node).is_empty();
-    if let Some(ingress) = condition(node, ingress::READY).filter(|one| one.status == "False" && has_ingresses) {
+    if let Some(ingress) =
+        condition(node, ingress::READY).filter(|condition| condition.status == "False" && has_ingresses)
+    {
         let summary = format!("node {name} serves no Ingress, because it cannot open the ports");
         let next_step = "stop the program that has the port, or give the node the label \
                          node-restriction.kubernetes.io/no-ingress";

@@ -16,7 +16,7 @@ const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
 pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut Findings<'_>) {
     let runs = |name: &str| {
         let is_heard_elsewhere =
-            || seen.server_reports().any(|(_, one)| one.silent_nodes.iter().all(|node| node != name));
+            || seen.server_reports().any(|(_, report)| report.silent_nodes.iter().all(|node| node != name));
         let is_heard = |absence| absence < HEARTBEAT_DELAY || (absence > 5 * HEARTBEAT_DELAY && is_heard_elsewhere());
         !absent.contains_key(name) && seen.nodes.get(name).is_some_and(|node| is_heard(node.absence))
     };

@@ -95,6 +95,7 @@ fn of_outage(seen: &Observations, name: &str, outage: Outage) -> Option<Problem>
             "check its disk and its CPU load, and read `journalctl -u skiff-server` on it",
         ),
     };
+
     Some(Problem::new(
         Kind::ServerDown,
         Subject::machine(name),
@@ -196,6 +197,7 @@ fn describe_lost_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&st
 /// A leader proves that a majority is connected, even if this server's queries fail. It does not prove that their
 /// disks work.
 fn has_progress(seen: &Observations, missing: &[&str]) -> bool {
-    let is_silent = |name: &&str| seen.servers.get(*name).is_some_and(|one| matches!(one.contact, Contact::Silent(_)));
+    let is_silent =
+        |name: &&str| seen.servers.get(*name).is_some_and(|server| matches!(server.contact, Contact::Silent(_)));
     is_led(seen) && missing.iter().all(is_silent)
 }

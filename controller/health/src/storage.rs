@@ -32,7 +32,10 @@ pub fn problem(status: &Status, now: Timestamp) -> Option<Problem> {
     let problem = Problem::new(kind, subject(), severity, now, format!("replicated storage: {state}"), next_step);
 
     let down = status.machines.iter().find(|machine| machine.state == MachineState::Down && !status.is_unobserved);
-    let problem =
-        Problem { action: status.activity.clone(), cause: down.map(|one| Subject::machine(&one.node)), ..problem };
+    let problem = Problem {
+        action: status.activity.clone(),
+        cause: down.map(|daemon| Subject::machine(&daemon.node)),
+        ..problem
+    };
     Some(problem.with_evidence(status.problems.iter().cloned()))
 }

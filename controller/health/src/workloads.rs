@@ -36,22 +36,29 @@ pub(crate) fn groups(seen: &Observations) -> Vec<Group<'_>> {
     let view = &seen.view;
     let mut groups = Vec::new();
 
-    for (key, one) in view.deployments.iter() {
-        let Some(spec) = &one.spec else { continue };
-        let mut group = group(view, (SubjectKind::Deployment, key), &one.metadata, spec.replicas, &spec.template);
-        for set in view.dependents(one.metadata.uid.as_deref().unwrap_or_default()) {
+    for (key, deployment) in view.deployments.iter() {
+        let Some(spec) = &deployment.spec else { continue };
+        let mut group =
+            group(view, (SubjectKind::Deployment, key), &deployment.metadata, spec.replicas, &spec.template);
+        for set in view.dependents(deployment.metadata.uid.as_deref().unwrap_or_default()) {
             group.pods.extend(view.pods_of(&set.uid).map(|(_, pod)| &**pod));
         }
-        groups.push(Group { stall: stall(one), ..group });
+        groups.push(Group { stall: stall(deployment), ..group });
     }
-    for (key, one) in view.stateful_sets.iter() {
-        let Some(spec) = &one.spec else { continue };
-        groups.push(group(view, (SubjectKind::StatefulSet, key), &one.metadata, spec.replicas, &spec.template));
+    for (key, stateful_set) in view.stateful_sets.iter() {
+        let Some(spec) = &stateful_set.spec else { continue };
+        groups.push(group(
+            view,
+            (SubjectKind::StatefulSet, key),
+            &stateful_set.metadata,
+            spec.replicas,
+            &spec.template,
+        ));
     }
-    for (key, one) in view.daemon_sets.iter() {
-        let Some(spec) = &one.spec else { continue };
-        let desired = one.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
-        groups.push(group(view, (SubjectKind::DaemonSet, key), &one.metadata, Some(desired), &spec.template));
+    for (key, daemon_set) in view.daemon_sets.iter() {
+        let Some(spec) = &daemon_set.spec else { continue };
+        let desired = daemon_set.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
+        groups.push(group(view, (SubjectKind::DaemonSet, key), &daemon_set.metadata, Some(desired), &spec.template));
     }
 
     for (key, pod) in view.pods.iter().filter(|(_, pod)| stands_alone(view, pod)) {
@@ -94,8 +101,9 @@ fn group<'o>(
 
 fn stall(deployment: &Deployment) -> Option<String> {
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let stalled = conditions
-        .find(|one| matches!((&*one.type_, &*one.status), ("ReplicaFailure", "True") | ("Progressing", "False")));
+    let stalled = conditions.find(|condition| {
+        matches!((&*condition.type_, &*condition.status), ("ReplicaFailure", "True") | ("Progressing", "False"))
+    });
     stalled?.message.clone()
 }
 
@@ -176,7 +184,7 @@ fn problem(seen: &Observations, group: &Group<'_>, tally: &Tally, findings: &Fin
     let mut next_step = tally
         .reasons()
         .first()
-        .map_or(format!("read its events: `skiff describe {object}`"), |one| one.next_step.clone());
+        .map_or(format!("read its events: `skiff describe {object}`"), |cause| cause.next_step.clone());
     if kind == Kind::RolloutFailing {
         next_step += &format!("; `kubectl rollout undo {object}` returns to the previous version");
     }

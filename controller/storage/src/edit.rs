@@ -65,14 +65,16 @@ impl Candidate {
 
 /// Picks three machines: those that pass the checks and have the most gigabytes to spare.
 pub fn choose(mut candidates: Vec<Candidate>) -> Vec<Candidate> {
-    candidates.sort_by_key(|one| (one.problems(SIZE_MIN).len(), std::cmp::Reverse(one.survey.spare_bytes / GIB)));
+    candidates.sort_by_key(|candidate| {
+        (candidate.problems(SIZE_MIN).len(), std::cmp::Reverse(candidate.survey.spare_bytes / GIB))
+    });
     candidates.truncate(COPIES);
     candidates
 }
 
 /// The spec of a new cluster. By default, files take half of what the smallest machine can spare.
 pub fn create(candidates: &[Candidate], file_bytes: Option<u64>, image: &str) -> Result<Spec> {
-    let names: BTreeSet<_> = candidates.iter().map(|one| &one.machine.node).collect();
+    let names: BTreeSet<_> = candidates.iter().map(|candidate| &candidate.machine.node).collect();
     ensure!(names.len() == candidates.len(), "a machine holds one copy, so name each node once, with one disk");
     ensure!(
         names.len() >= COPIES,
@@ -80,7 +82,11 @@ pub fn create(candidates: &[Candidate], file_bytes: Option<u64>, image: &str) ->
         names.len()
     );
 
-    let spare = candidates.iter().filter(|one| one.machine.disk.is_none()).map(|one| one.survey.spare_bytes).min();
+    let spare = candidates
+        .iter()
+        .filter(|candidate| candidate.machine.disk.is_none())
+        .map(|candidate| candidate.survey.spare_bytes)
+        .min();
     let file_bytes = file_bytes.unwrap_or((spare.unwrap_or(0) / 2 / GIB * GIB).clamp(SIZE_MIN, DEFAULT_SIZE_MAX));
     check(candidates, file_bytes, candidates[0].survey.address.is_ipv6())?;
 
@@ -119,7 +125,7 @@ pub fn add(spec: &mut Spec, candidate: &Candidate, file_bytes: Option<u64>) -> R
     );
 
     let file_bytes = file_bytes.or(spec.osds.iter().map(|osd| osd.size_bytes).min()).unwrap_or(SIZE_MIN);
-    check(std::slice::from_ref(candidate), file_bytes, spec.monitors.iter().any(|one| one.address.is_ipv6()))?;
+    check(std::slice::from_ref(candidate), file_bytes, spec.monitors.iter().any(|monitor| monitor.address.is_ipv6()))?;
     spec.osds.push(candidate.osd(file_bytes, &spec.image));
     Ok(())
 }
@@ -166,13 +172,14 @@ pub fn holds_copy(spec: &Spec, Machine { node, disk }: &Machine, file_bytes: Opt
 
 /// The newest spec: the stored one, or one that two machines agree on, so that no single node can bring its own.
 pub fn recover(stored: Option<Spec>, all: &[Candidate]) -> Result<Option<Spec>> {
-    let held: Vec<_> = all.iter().filter_map(|one| one.survey.spec.as_ref()).collect();
+    let held: Vec<_> = all.iter().filter_map(|candidate| candidate.survey.spec.as_ref()).collect();
     let is_related = |spec: &Spec| stored.as_ref().is_none_or(|stored| stored.fsid == spec.fsid);
-    let is_confirmed = |spec: &Spec| !spec.keys.admin.is_empty() && held.iter().filter(|one| **one == spec).count() > 1;
+    let is_confirmed =
+        |spec: &Spec| !spec.keys.admin.is_empty() && held.iter().filter(|other| **other == spec).count() > 1;
 
     let usable = held.iter().copied().filter(|spec| is_related(spec) && is_confirmed(spec));
     let newest = usable.chain(&stored).max_by_key(|spec| spec.generation).cloned();
-    if let (None, Some(holder)) = (&newest, all.iter().find(|one| one.survey.spec.is_some())) {
+    if let (None, Some(holder)) = (&newest, all.iter().find(|candidate| candidate.survey.spec.is_some())) {
         anyhow::bail!(
             "node {} has data of a Ceph cluster; start its other machines, or move agent/storage out of its data directory",
             holder.machine.node

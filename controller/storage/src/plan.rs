@@ -74,7 +74,9 @@ fn join(spec: &Spec, ceph: &CephState) -> Option<Step> {
     }
 
     let admit = |spec: &mut Spec| {
-        spec.daemons_mut().filter(|daemon| has_joined(daemon)).for_each(|one| one.membership = Membership::Member);
+        spec.daemons_mut()
+            .filter(|daemon| has_joined(daemon))
+            .for_each(|daemon| daemon.membership = Membership::Member);
     };
     changed(spec, admit).named(activity)
 }
@@ -119,7 +121,8 @@ fn replace_monitor(world: &World, ceph: &CephState) -> Option<Step> {
         has_moved || is_replaced && daemon.membership == Membership::Member
     };
 
-    let has_successor = spec.monitors.iter().filter(stays).filter(|one| ceph.is_up(&one.daemon.id)).count() >= COPIES;
+    let has_successor =
+        spec.monitors.iter().filter(stays).filter(|monitor| ceph.is_up(&monitor.daemon.id)).count() >= COPIES;
     let surplus = spec.monitors.iter().find(|monitor| match ceph.is_up(&monitor.daemon.id) {
         true => !stays(monitor) && has_successor,
         false => !stays(monitor) || is_lost(monitor),
@@ -167,7 +170,9 @@ fn update(world: &World, ceph: &CephState) -> Option<Step> {
     let spec = &world.spec;
     let switch = |daemon: &Daemon| {
         let set_image = |next: &mut Spec| {
-            next.daemons_mut().filter(|one| one.id == daemon.id).for_each(|one| one.image.clone_from(&spec.image));
+            next.daemons_mut()
+                .filter(|other| other.id == daemon.id)
+                .for_each(|other| other.image.clone_from(&spec.image));
         };
         changed(spec, set_image).named(format!("updating Ceph on node {}", daemon.node))
     };
