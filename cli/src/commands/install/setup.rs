@@ -13,6 +13,7 @@ use crate::polling::Poller;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgMatches, Args, Command};
+use skiff_server::AGENT_EXITED;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -22,8 +23,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// What a server logs when its own agent has failed.
-const AGENT_EXITED: &str = "this machine's agent exited";
 
 /// Install Skiff as a systemd service, start it and wait until this machine is ready
 #[derive(Args, Debug)]

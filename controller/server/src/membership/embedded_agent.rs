@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
 
+/// The log line by which `skiff install` learns that waiting is useless. It has only the journal to go by.
+pub const AGENT_EXITED: &str = "this machine's agent exited";
+
 /// Lifetime of the agent's join token.
 const TOKEN_TTL: SignedDuration = SignedDuration::from_mins(10);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +46,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 
     // The signal that stopped the agent may be stopping this server too.
     tokio::time::sleep(RESTART_AFTER).await;
-    anyhow::bail!("this machine's agent exited ({status}); restarting it")
+    anyhow::bail!("{AGENT_EXITED} ({status}); restarting it")
 }
 
 /// Terminates the agent, once its task has been cancelled. Its pods keep running.
