@@ -16,6 +16,7 @@ use crate::handlers::reply::Reply;
 use crate::handlers::request_log;
 use crate::handlers::request_trace::RequestTrace;
 use crate::handlers::state::State;
+use crate::handlers::verbs::patch;
 use crate::handlers::watch::{WatchEvent, WatchStream};
 use crate::protocol::http::request::{Query, RequestInfo};
 use crate::storage::encode::Stored;
@@ -59,10 +60,10 @@ pub enum PatchType {
 impl PatchType {
     fn media(self) -> &'static str {
         match self {
-            PatchType::Json => crate::handlers::verbs::patch::JSON,
-            PatchType::Merge => crate::handlers::verbs::patch::MERGE,
-            PatchType::Strategic => crate::handlers::verbs::patch::STRATEGIC,
-            PatchType::Apply { .. } => crate::handlers::verbs::patch::APPLY,
+            PatchType::Json => patch::JSON,
+            PatchType::Merge => patch::MERGE,
+            PatchType::Strategic => patch::STRATEGIC,
+            PatchType::Apply { .. } => patch::APPLY,
         }
     }
 }
@@ -183,11 +184,13 @@ impl Client {
         let decision = authorize::decide(&self.state.authorizer, &self.user, &attributes).await?;
         audit.set_decision(&decision);
         authorize::enforce(decision, &self.user, &attributes)?;
+
         let user = self.user.clone();
         let agent = self.agent.clone();
         let fence = self.fence;
         let mut call: Call =
             dispatch::call(self.state.kinds(), RequestParts { user, info, query, body, agent, fence })?;
+
         audit.capture_request(&mut call);
         let reply = dispatch::reply(&self.state, &mut call).await;
         audit.collect_from(&mut call);

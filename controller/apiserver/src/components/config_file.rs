@@ -20,9 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first problem found, with its field path if it has one.
 pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> Result<T, String> {
     let document = document::yaml(text.as_bytes())?;
-    if let Some(twice) = document.duplicates.first() {
-        return Err(twice.clone());
+    if let Some(duplicate) = document.duplicates.first() {
+        return Err(duplicate.clone());
     }
+
     let mut value = document.value;
     let found = meta::kind(&value);
     let version = meta::api_version(&value);
@@ -30,8 +31,11 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
         let wanted = versions.join(" or ");
         return Err(format!("found kind {found:?} of {version:?}; expected kind {kind:?} of {wanted}"));
     }
+
     if let Some(fields) = value.as_object_mut() {
-        ["kind", "apiVersion", "metadata"].iter().for_each(|field| drop(fields.shift_remove(*field)));
+        for field in ["kind", "apiVersion", "metadata"] {
+            fields.shift_remove(field);
+        }
     }
     without_nulls(&mut value);
     serde_path_to_error::deserialize(&value).map_err(|error| match error.path().to_string().as_str() {
@@ -69,7 +73,7 @@ pub fn fail_on_problems(problems: &[FieldError]) -> Result<(), String> {
 /// The file cannot be read, or `read` fails. The error names the file.
 pub fn load<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> anyhow::Result<T> {
     let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-    read(&text).map_err(|why| anyhow::anyhow!("{}: {why}", path.display()))
+    read(&text).map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))
 }
 
 /// Calls `take` each time the file's content changes. Invalid content is logged once, and the previous configuration
@@ -86,10 +90,10 @@ pub async fn watch_file(path: PathBuf, mut take: impl FnMut(&str) -> Result<(), 
         }
 
         let reloaded = match &read {
-            Ok(text) => take(text).map_err(|why| format!("invalid configuration file {file}: {why}")),
+            Ok(text) => take(text).map_err(|reason| format!("invalid configuration file {file}: {reason}")),
             Err(error) => Err(format!("failed to read configuration file {file}: {error}")),
         };
-        if tasks::report(reloaded.map_err(|why| format!("{why}; keeping the previous configuration"))).is_some() {
+        if tasks::report(reloaded.map_err(|reason| format!("{reason}; keeping the previous configuration"))).is_some() {
             tracing::info!(%file, "reloaded configuration file");
         }
         known = read.ok();

@@ -125,6 +125,7 @@ impl TokenSigner {
         };
         let header = decode(header)?;
         let claims = decode(payload)?;
+
         if header.get("alg").and_then(Value::as_str) != Some("ES256") {
             return Err(TokenError::Claim("algorithm"));
         }
@@ -133,6 +134,7 @@ impl TokenSigner {
         let keys = self.keys.load();
         let key = keys.iter().find(|key| header["kid"] == key.id.as_str()).unwrap_or(&keys[0]);
         key.private.verifying_key().verify(text.as_bytes(), &signature).map_err(|_| TokenError::Signature)?;
+
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err(TokenError::Claim("issuer"));
         }
@@ -140,10 +142,11 @@ impl TokenSigner {
         if time("exp").is_none_or(|exp| now >= exp) {
             return Err(TokenError::Expired);
         }
-        let unreadable = claims.get("nbf").is_some_and(|nbf| nbf.as_i64().is_none());
-        if unreadable || time("nbf").is_some_and(|nbf| now.saturating_add(10) < nbf) {
+        let is_malformed = claims.get("nbf").is_some_and(|nbf| nbf.as_i64().is_none());
+        if is_malformed || time("nbf").is_some_and(|nbf| now.saturating_add(10) < nbf) {
             return Err(TokenError::Claim("time of first use"));
         }
+
         Ok(claims)
     }
 

@@ -39,13 +39,15 @@ pub fn call(kinds: Arc<Registry>, parts: RequestParts) -> Result<Call, Status> {
     if !kind.namespaced && !info.namespace.is_empty() && !kind.is("", "Namespace") {
         return Err(Status::no_such_resource());
     }
-    let named = !info.path_name().is_empty();
+
+    let has_name = !info.path_name().is_empty();
     if !info.rest.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_resource());
     }
-    if kind.namespaced && info.namespace.is_empty() && (named || info.verb == "deletecollection") {
+    if kind.namespaced && info.namespace.is_empty() && (has_name || info.verb == "deletecollection") {
         return Err(Status::no_such_resource());
     }
+
     let verbs = match info.subresource.as_str() {
         "" => &kind.verbs,
         // The other subresources are only defined for built-in kinds.
@@ -54,16 +56,29 @@ pub fn call(kinds: Arc<Registry>, parts: RequestParts) -> Result<Call, Status> {
         }
         sub => &kind.subresource(sub).ok_or_else(Status::no_such_resource)?.verbs,
     };
+
     // All reads of a subresource use `get`. A proxy accepts any method.
-    let served = verbs.contains(&info.verb) || info.subresource == "proxy";
+    let is_served = verbs.contains(&info.verb) || info.subresource == "proxy";
     let on_collection = matches!(info.verb.as_str(), "create" | "list" | "deletecollection");
-    let misplaced = info.subresource.is_empty() && info.verb != "watch" && named == on_collection;
-    if !served || misplaced {
+    let is_misplaced = info.subresource.is_empty() && info.verb != "watch" && has_name == on_collection;
+    if !is_served || is_misplaced {
         return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
     }
+
     let RequestParts { user, query, body, agent, fence, .. } = parts;
-    let (warnings, annotations, noted) = Default::default();
-    Ok(Call { user, info, kind, kinds, query, body, agent, fence, warnings, annotations, audit_body: noted })
+    Ok(Call {
+        user,
+        info,
+        kind,
+        kinds,
+        query,
+        body,
+        agent,
+        fence,
+        warnings: Vec::new(),
+        annotations: Vec::new(),
+        audit_body: Default::default(),
+    })
 }
 
 /// The API groups of review kinds, which are never stored.
@@ -90,9 +105,11 @@ async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status
             kind => Err(Status::method_not_supported(&kind.group, &kind.plural, &call.info.verb)),
         };
     }
+
     let reply = handle_stored(state, call).await;
     call.log_audit_annotations();
     let mut reply = reply?;
+
     if node_leases::applies(state, &call.kind, &call.info.namespace) {
         reply = with_heartbeats(state, reply)?;
     }
@@ -103,6 +120,7 @@ async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status
         let _ = state.admission.webhooks.reach_local(&state.store).await;
     }
     state.admission.policies.wait_until_applied(&state.store, call).await?;
+
     let is_deletion = matches!(call.info.verb.as_str(), "delete" | "deletecollection");
     match to_requested_version(state, reply).await {
         // The deletion succeeded even if the object cannot be converted to this version.
@@ -132,7 +150,7 @@ fn with_heartbeats(state: &State, reply: Reply) -> Result<Reply, Status> {
 async fn to_requested_version(state: &State, reply: Reply) -> Result<Reply, Status> {
     Ok(match reply {
         Reply::Object { code, kind, object } => {
-            let object = convert::one(&state.converter, &kind, object).await?;
+            let object = convert::object_to_kind(&state.converter, &kind, object).await?;
             Reply::Object { code, kind, object }
         }
         // Lists of other kinds are converted object by object during encoding.

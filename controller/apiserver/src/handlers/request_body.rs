@@ -18,6 +18,7 @@ pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<
         Some(size) if size > 0 => state.budget.take_for_body(user, size * memory_budget::PARSED_SIZE_FACTOR).await?,
         _ => Reservation::default(),
     };
+
     let mut bytes = BytesMut::new();
     let mut body = Limited::new(body, BODY_BYTES_MAX);
     let reading = tokio::time::timeout(state.config.limits.body, async {
@@ -31,18 +32,20 @@ pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<
             };
             if let Some(data) = frame.data_ref() {
                 if length.is_none() {
-                    reservation
-                        .add(state.budget.take_for_body(user, data.len() * memory_budget::PARSED_SIZE_FACTOR).await?);
+                    let parsed_size = data.len() * memory_budget::PARSED_SIZE_FACTOR;
+                    reservation.add(state.budget.take_for_body(user, parsed_size).await?);
                 }
                 bytes.extend_from_slice(data);
             }
         }
         Ok(())
     });
+
     match reading.await {
         Ok(read) => read?,
         Err(_) => return Err(Status::timeout("timed out reading the request body", 1)),
     }
+
     if bytes.is_empty() {
         return Ok((CallBody::Empty, reservation));
     }

@@ -98,7 +98,9 @@ impl RequestTrace {
     }
 
     pub fn set_impersonated(&mut self, other: &Impersonation) {
-        self.record.iter_mut().for_each(|record| record.set_impersonated(&other.user, other.constraint.as_deref()));
+        if let Some(record) = &mut self.record {
+            record.set_impersonated(&other.user, other.constraint.as_deref());
+        }
     }
 
     pub fn set_flow_class(&mut self, class: Option<FlowClass>) {
@@ -106,7 +108,9 @@ impl RequestTrace {
     }
 
     pub fn set_decision(&mut self, decision: &Decision) {
-        self.record.iter_mut().for_each(|record| record.set_decision(decision));
+        if let Some(record) = &mut self.record {
+            record.set_decision(decision);
+        }
     }
 
     /// Makes the call capture as much of its body as the audit policy requires.
@@ -125,7 +129,9 @@ impl RequestTrace {
         self.warnings.append(&mut call.warnings);
         if let Some(record) = &mut self.record {
             record.captured(std::mem::take(&mut call.audit_body));
-            call.annotations.drain(..).for_each(|(key, value)| record.annotate(key, value));
+            for (key, value) in call.annotations.drain(..) {
+                record.annotate(key, value);
+            }
         }
     }
 
@@ -141,7 +147,9 @@ impl RequestTrace {
 
     /// Records an error and returns it.
     pub fn record_error(&mut self, status: Status) -> Status {
-        self.record.iter_mut().for_each(|record| record.status(&status.to_value()));
+        if let Some(record) = &mut self.record {
+            record.status(&status.to_value());
+        }
         status
     }
 
@@ -164,7 +172,11 @@ impl RequestTrace {
 
     /// Captures the bytes of a large response, if the audit policy requires them.
     pub fn capture_response_bytes(&mut self, json: &[u8]) {
-        self.record.iter_mut().filter(|record| record.wants_response()).for_each(|record| record.set_response(json));
+        if let Some(record) = &mut self.record
+            && record.wants_response()
+        {
+            record.set_response(json);
+        }
     }
 
     /// Adds the warning and audit ID headers. The audit record completes when the response does.
@@ -187,6 +199,7 @@ impl RequestTrace {
     pub fn finish_in_process(mut self, reply: &Result<Reply, Status>) {
         self.outcome(reply);
         let Some(mut record) = self.record else { return };
+
         let code = match reply {
             Ok(Reply::Object { code, object, .. }) => {
                 if record.wants_response() {

@@ -86,24 +86,26 @@ impl Selection {
 
     /// Whether the object matches before and after an event. Its attributes are extracted once for all watches.
     pub fn matches_event(&self, event: &Event) -> (bool, bool) {
-        let put = event.kind == EventKind::Put;
+        let is_put = event.kind == EventKind::Put;
         if self.is_key_only() {
             let matches = self.key_matches(&event.kv.key);
-            return (matches && event.prev.is_some(), matches && put);
+            return (matches && event.prev.is_some(), matches && is_put);
         }
         if !self.key_matches(&event.kv.key) {
             return (false, false);
         }
-        let make = || EventAttrs {
+
+        let compute = || EventAttrs {
             of: self.kind.clone(),
             before: event.prev.as_ref().map(|prev| self.attrs(prev)),
-            after: put.then(|| self.attrs(&event.kv)),
+            after: is_put.then(|| self.attrs(&event.kv)),
         };
-        let mut attrs = event.memo.get_or_init(make);
+        let mut attrs = event.memo.get_or_init(compute);
         // A kind that was replaced just now may have had other fields, and its watches have not ended yet.
         if !Arc::ptr_eq(&attrs.of, &self.kind) && attrs.of.rules.stored_fields() != self.kind.rules.stored_fields() {
-            attrs = Arc::new(make());
+            attrs = Arc::new(compute());
         }
+
         let attrs_match = |attrs: &Option<SelectorAttrs>| attrs.as_ref().is_some_and(|attrs| self.attrs_match(attrs));
         (attrs_match(&attrs.before), attrs_match(&attrs.after))
     }

@@ -67,6 +67,6 @@ impl State {
     /// The latest resource usage of nodes and pods, with the custom and external metrics for HPAs.
     pub fn usage(&self) -> ClusterUsage {
         let usage = self.config.usage.as_ref().map(|source| source.0()).unwrap_or_default();
-        usage.with_query_results(self.aggregator.answers.read().clone())
+        usage.with_query_results(self.aggregator.query_results.read().clone())
     }
 }

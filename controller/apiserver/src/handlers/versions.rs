@@ -40,6 +40,7 @@ pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
     let matching = query.text("resourceVersionMatch");
     let version = query.text("resourceVersion");
     let initial = query.get("sendInitialEvents");
+
     let mut errors = Vec::new();
     let at = "resourceVersionMatch";
     if watch {
@@ -82,6 +83,7 @@ pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
             errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
         }
     }
+
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Status::invalid("meta.k8s.io", "ListOptions", "", &errors)),

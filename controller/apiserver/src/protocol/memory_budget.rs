@@ -79,9 +79,9 @@ impl MemoryBudget {
     pub fn new(bounds: &ApiLimits) -> MemoryBudget {
         let units = (bounds.memory_bytes / UNIT_BYTES).clamp(1, u32::MAX as usize);
         let cpu_slots = std::thread::available_parallelism().map_or(1, usize::from);
-        let one = BODY_BYTES_MAX * PARSED_SIZE_FACTOR / UNIT_BYTES;
-        let bodies = (units / BODY_BUDGET_DIVISOR).max(one);
-        let share_units = (bodies / USER_SHARE_DIVISOR).max(one);
+        let largest_body = BODY_BYTES_MAX * PARSED_SIZE_FACTOR / UNIT_BYTES;
+        let bodies = (units / BODY_BUDGET_DIVISOR).max(largest_body);
+        let share_units = (bodies / USER_SHARE_DIVISOR).max(largest_body);
         let [capacity, bodies, cpu_slots] = [units, bodies, cpu_slots].map(|count| Arc::new(Semaphore::new(count)));
         MemoryBudget {
             capacity,
@@ -105,7 +105,7 @@ impl MemoryBudget {
             drop(turn);
             result
         });
-        result.await.map_err(|why| Status::internal_error(format!("failed to encode a large response: {why}")))
+        result.await.map_err(|error| Status::internal_error(format!("failed to encode a large response: {error}")))
     }
 
     /// Waits until `bytes` are available. A request larger than the budget takes all of it. Fails with 429 on timeout.
@@ -174,6 +174,7 @@ pub fn body(
             }
         }
     });
+
     let rest = (chunks, reservation, read.drop_guard());
     Body::from_stream(stream::unfold(rest, |mut rest| async move {
         let piece = rest.0.next()?;

@@ -35,7 +35,7 @@ async fn ensure(client: &Client, kind: &Kind, service: Value) -> Result<(), Stat
     }
     match client.create(kind, "", service).await {
         Err(status) if status.reason == "AlreadyExists" => Ok(()),
-        made => made.map(drop),
+        result => result.map(drop),
     }
 }
 
@@ -48,10 +48,12 @@ pub async fn run(client: Client) -> TaskResult {
     let mut virtual_ip = state.config.virtual_ip.clone();
     let mut probers = Probers::default();
     let mut backoff = BACKOFF_MIN;
+
     loop {
         let leading = leadership.borrow_and_update().clone();
         services.mark_unchanged();
         definitions.mark_unchanged();
+
         let is_ready = state.ready.load(std::sync::atomic::Ordering::Acquire);
         let mut succeeded = is_ready;
         if is_ready && leading.is_leader() {
@@ -61,6 +63,7 @@ pub async fn run(client: Client) -> TaskResult {
         } else {
             probers = Probers::default();
         }
+
         let wait = if succeeded { PROBE_INTERVAL } else { backoff };
         backoff = if succeeded { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
@@ -94,14 +97,16 @@ async fn sync_crd_services(client: &Client) -> Result<(), Status> {
     let is_defined = |service: &Value| meta::label(service, aggregation::MANAGED) == Some("true");
     let desired: Vec<Value> = aggregation::local_api_services(&state.kinds()).into_iter().filter(is_defined).collect();
     let existing = state.aggregator.services.all();
+
     for service in &desired {
         if !existing.iter().any(|known| known.name == meta::name(service)) {
             ensure(client, &kind, service.clone()).await?;
         }
     }
+
     let is_wanted = |known: &ApiService| desired.iter().any(|service| meta::name(service) == known.name);
-    for gone in existing.iter().filter(|known| known.is_crd_managed && !is_wanted(known)) {
-        match client.delete(&kind, "", &gone.name, &DeleteOptions::default()).await {
+    for stale in existing.iter().filter(|known| known.is_crd_managed && !is_wanted(known)) {
+        match client.delete(&kind, "", &stale.name, &DeleteOptions::default()).await {
             Err(status) if status.code() != 404 => return Err(status),
             _ => {}
         }
@@ -123,6 +128,7 @@ async fn publish_trust(client: &Client, trust: &Trust) -> Result<(), Status> {
         "requestheader-uid-headers": list(remote::UID),
         "requestheader-username-headers": list(remote::USER),
     });
+
     let kind = kinds::by_resource("", "v1", "configmaps").ok_or_else(Status::no_such_resource)?;
     match client.find(&kind, "kube-system", TRUST_MAP).await? {
         Some(found) if found["data"] == data => Ok(()),

@@ -21,6 +21,7 @@ pub async fn run(client: &Client) -> Result<(), Status> {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         ensure(client, "", "namespaces", "", namespace).await?;
     }
+
     let data: Value = skiff_json::from_str(DATA).map_err(Status::internal_error)?;
     let section = |name: &str| data.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, role) in section("clusterRoles") {
@@ -30,6 +31,7 @@ pub async fn run(client: &Client) -> Result<(), Status> {
         let object = binding_of("ClusterRoleBinding", "", &name, "ClusterRole", &name, &binding);
         ensure(client, GROUP, "clusterrolebindings", "", object).await?;
     }
+
     for (id, role) in section("roles") {
         let (namespace, name) = id.split_once('/').unwrap_or(("kube-system", &id));
         let mut object = base("Role", namespace, name);
@@ -116,9 +118,9 @@ pub async fn ensure(
         },
         Err(status) => Err(status),
         Ok(found) => {
-            let ours = meta::annotation(&found, AUTO_UPDATE) == Some("true");
-            let aggregated = object.get("aggregationRule").is_some();
-            if !ours || aggregated || found.get("rules") == object.get("rules") {
+            let is_managed = meta::annotation(&found, AUTO_UPDATE) == Some("true");
+            let is_aggregated = object.get("aggregationRule").is_some();
+            if !is_managed || is_aggregated || found.get("rules") == object.get("rules") {
                 return Ok(());
             }
             let mut new = found.clone();

@@ -18,7 +18,9 @@ pub async fn publish(client: &Client) -> Result<(), Status> {
     let addresses = state.store.store().members().into_iter().map(|member| member.client_addr);
     // The choice must not depend on the leader.
     let address = addresses.filter(|address| !address.is_empty()).min();
-    let (Some(trust), Some(address)) = (&state.config.trust, address) else { return Ok(()) };
+    let Some(trust) = &state.config.trust else { return Ok(()) };
+    let Some(address) = address else { return Ok(()) };
+
     let virtual_ip = *state.config.virtual_ip.borrow();
     let address = match (virtual_ip, address.parse::<SocketAddr>()) {
         (Some(ip), Ok(server)) => SocketAddr::new(ip, server.port()).to_string(),

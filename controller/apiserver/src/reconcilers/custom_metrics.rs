@@ -29,26 +29,26 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// queries that are no longer needed are dropped.
 pub async fn fetch_all(aggregator: &Arc<Aggregator>, client: &Client, queries: BTreeSet<HpaQuery>) {
     let note = |change: &mut dyn FnMut(&mut QueryResults)| {
-        change(&mut aggregator.answers.write());
+        change(&mut aggregator.query_results.write());
     };
-    note(&mut |answers| {
-        let kept = answers.iter().filter(|(question, _)| queries.contains(question));
-        *answers = kept.map(|(question, outcomes)| (question.clone(), outcomes.clone())).collect();
+    note(&mut |results| {
+        let still_wanted = results.iter().filter(|(query, _)| queries.contains(query));
+        *results = still_wanted.map(|(query, outcomes)| (query.clone(), outcomes.clone())).collect();
     });
-    let one = |question: HpaQuery| async move {
+    let run_query = |query: HpaQuery| async move {
         let at = aggregator.context.now();
-        let answer = answer(aggregator, client, &question).await;
-        (question, QueryResult { at, response: answer })
+        let response = resolve(aggregator, client, &query).await;
+        (query, QueryResult { at, response })
     };
-    let mut outcomes = stream::iter(queries.clone()).map(one).buffer_unordered(CONCURRENCY);
-    while let Some((question, outcomes)) = outcomes.next().await {
-        note(&mut |answers| drop(answers.insert(question.clone(), outcomes.clone())));
+    let mut outcomes = stream::iter(queries.clone()).map(run_query).buffer_unordered(CONCURRENCY);
+    while let Some((query, outcomes)) = outcomes.next().await {
+        note(&mut |results| drop(results.insert(query.clone(), outcomes.clone())));
     }
 }
 
-async fn answer(aggregator: &Aggregator, client: &Client, question: &HpaQuery) -> Result<QueryResponse, String> {
-    let namespace = question.namespace.as_str();
-    match &question.target {
+async fn resolve(aggregator: &Aggregator, client: &Client, query: &HpaQuery) -> Result<QueryResponse, String> {
+    let namespace = query.namespace.as_str();
+    match &query.target {
         QueryTarget::Scale { of } => {
             let kind = kind_of(aggregator, of)?;
             let (group, plural) = kind.store_resource();
@@ -102,7 +102,7 @@ async fn fetch_metric(
     path: &str,
     query: &[(&str, &String)],
 ) -> Result<QueryResponse, String> {
-    let failed = |why: String| format!("unable to get metric {}: {why}", series.name);
+    let failed = |reason: String| format!("unable to get metric {}: {reason}", series.name);
     let services = aggregator.services.aggregated();
     let of_group = services.iter().filter(|service| service.group == group);
     // Prefer the newest available version.
@@ -112,10 +112,12 @@ async fn fetch_metric(
     if !service.is_available {
         return Err(failed(format!("the server behind {} is not available", service.name)));
     }
+
     let query = query.iter().filter(|(_, value)| !value.is_empty());
     let query: Vec<_> = query.map(|(name, value)| format!("{name}={}", escaped(value))).collect();
-    let mark = if query.is_empty() { "" } else { "?" };
-    let path = format!("{}{path}{mark}{}", service.path(), query.join("&"));
+    let separator = if query.is_empty() { "" } else { "?" };
+    let path = format!("{}{path}{separator}{}", service.path(), query.join("&"));
+
     let bytes = backend::get(aggregator, service, &path, "application/json").await.map_err(failed)?;
     let list = skiff_json::from_slice(&bytes).map_err(|error| failed(format!("{path}: {error}")))?;
     QueryResponse::from_metrics(&list).map_err(|error| failed(error.0))

@@ -42,6 +42,7 @@ async fn ensure_dns(client: &Client, address: IpAddr) -> Result<(), Status> {
     if client.find(&services, "kube-system", "kube-dns").await?.is_some() {
         return Ok(());
     }
+
     let service = json!({
         "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": {"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true"}},
         "spec": {
@@ -66,6 +67,7 @@ async fn ensure_api(state: &State, client: &Client) -> Result<(), Status> {
     if client.find(&services, "default", "kubernetes").await?.is_some() {
         return Ok(());
     }
+
     let port = servers(state).first().map_or(6443, SocketAddr::port);
     let service = json!({
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
@@ -86,11 +88,11 @@ async fn ensure_api(state: &State, client: &Client) -> Result<(), Status> {
 fn servers(state: &State) -> Vec<SocketAddr> {
     let store = state.store.store();
     let members = store.members();
-    let told = members
+    let advertised = members
         .iter()
         .filter(|m| !m.learner && store.is_recently_active(m.id, HEARTBEAT_TIMEOUT))
         .filter_map(|m| m.client_addr.parse().ok());
-    let mut all: Vec<SocketAddr> = told.collect();
+    let mut all: Vec<SocketAddr> = advertised.collect();
     if all.is_empty() {
         all.clone_from(&state.config.endpoints);
     }
@@ -106,6 +108,7 @@ pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
     let mut leadership = state.store.store().leadership();
     let mut written: Option<Vec<SocketAddr>> = None;
     let mut age = 0;
+
     loop {
         let leading = leadership.borrow_and_update().clone();
         if leading.is_leader() {
@@ -122,6 +125,7 @@ pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
         } else {
             written = None;
         }
+
         age += 1;
         if let Ok(changed) = tokio::time::timeout(PERIOD, leadership.changed()).await {
             changed?;
@@ -130,20 +134,19 @@ pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
 }
 
 async fn write(client: &Client, servers: &[SocketAddr]) -> Result<(), Status> {
-    let (Some(endpoints), Some(slices)) =
-        (kinds::by_resource("", "v1", "endpoints"), kinds::by_resource("discovery.k8s.io", "v1", "endpointslices"))
-    else {
-        return Ok(());
-    };
+    let Some(endpoints) = kinds::by_resource("", "v1", "endpoints") else { return Ok(()) };
+    let Some(slices) = kinds::by_resource("discovery.k8s.io", "v1", "endpointslices") else { return Ok(()) };
     if servers.is_empty() {
         return Ok(());
     }
+
     let force = PatchType::Apply { force: true };
     client.patch(&endpoints, "default", "kubernetes", "", force, &endpoints_of(servers)).await?;
     let desired = slices_of(servers);
     for slice in &desired {
         client.patch(&slices, "default", meta::name(slice), "", force, slice).await?;
     }
+
     let found = client.list(&slices, &Select::labels("default", SLICES)).await?;
     for slice in found.items.iter().filter(|s| desired.iter().all(|w| meta::name(w) != meta::name(s))) {
         let options = DeleteOptions::default();

@@ -45,7 +45,7 @@ async fn ensure_one(client: &Client, kind: &Kind, object: Value) -> Result<(), S
     let Some(mut found) = client.find(kind, "", meta::name(&object)).await? else {
         return match client.create(kind, "", object).await {
             Err(status) if status.reason == "AlreadyExists" => Ok(()),
-            made => made.map(drop),
+            result => result.map(drop),
         };
     };
     let is_ours = meta::annotation(&found, fairness::AUTO_UPDATE) == Some("true");
@@ -64,6 +64,7 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
     let mut changes = fairness.changes();
+
     loop {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
@@ -75,6 +76,7 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
             }
             false => is_ready,
         };
+
         tokio::select! {
             changed = leadership.changed() => changed?,
             Ok(()) = changes.changed(), if is_ready => {}
@@ -91,7 +93,8 @@ async fn reconcile_once(client: &Client) -> Result<(), Status> {
     };
     let levels = all("prioritylevelconfigurations").await?;
     let schemas = all("flowschemas").await?;
-    let exists = |all: &[Value], name: &str| all.iter().any(|one| meta::name(one) == name);
+
+    let exists = |all: &[Value], name: &str| all.iter().any(|object| meta::name(object) == name);
     for (resource, existing, objects) in
         [("prioritylevelconfigurations", &levels, fairness::levels()), ("flowschemas", &schemas, fairness::schemas())]
     {
@@ -101,6 +104,7 @@ async fn reconcile_once(client: &Client) -> Result<(), Status> {
             }
         }
     }
+
     let client = client.with_manager("api-priority-and-fairness-config-consumer-v1");
     for mut schema in schemas {
         let level = meta::str_at(&schema, &["spec", "priorityLevelConfiguration", "name"]);

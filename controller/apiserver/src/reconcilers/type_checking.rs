@@ -43,12 +43,14 @@ async fn reconcile_once(client: &Client, kind: &Arc<Kind>) -> Result<(), Status>
         if observed == Some(meta::generation(&policy)) {
             continue;
         }
+
         let warnings = typing::warnings(&policy, &client.state.kinds());
         let mut status = skiff_json::json!({"observedGeneration": meta::generation(&policy), "typeChecking": {}});
         if !warnings.is_empty() {
             status["typeChecking"]["expressionWarnings"] = Value::Array(warnings);
         }
         policy["status"] = status;
+
         match client.update_status(kind, "", policy).await {
             // The policy was deleted or changed, which triggers another pass.
             Err(status) if !matches!(status.code(), 404 | 409) => return Err(status),

@@ -103,26 +103,29 @@ impl ApiServer {
     pub(crate) async fn accept_connection(
         &self,
         stream: tokio::net::TcpStream,
-        mut pass: ConnectionPermit,
+        mut permit: ConnectionPermit,
         acceptor: Option<TlsAcceptor>,
         address: String,
         shutdown: CancellationToken,
     ) {
-        let source = pass.source();
+        let source = permit.source();
         let Some(acceptor) = acceptor else {
             // Without TLS there are no certificates, so no slots are reserved for them.
-            if pass.finish_handshake(true) {
-                self.connection(Limited::new(stream, pass), source, None, address, shutdown).await;
+            if permit.finish_handshake(true) {
+                self.connection(Limited::new(stream, permit), source, None, address, shutdown).await;
             }
             return;
         };
+
         match tokio::time::timeout(self.limits().handshake, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => {
                 let peer = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
                 let peer = peer.map(|c| PeerCertificate { der: c.to_vec() });
-                peer.iter().for_each(|peer| self.state.metrics.client_certificate(&peer.der));
-                if pass.finish_handshake(peer.is_some()) {
-                    self.connection(Limited::new(stream, pass), source, peer, address, shutdown).await;
+                if let Some(peer) = &peer {
+                    self.state.metrics.client_certificate(&peer.der);
+                }
+                if permit.finish_handshake(peer.is_some()) {
+                    self.connection(Limited::new(stream, permit), source, peer, address, shutdown).await;
                 }
             }
             Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
@@ -147,20 +150,23 @@ impl ApiServer {
         let idle = self.limits().idle;
         let protocols = Http2Limits::of(peer.as_ref(), user.as_ref()).protocols(first_request);
         let origin = Origin { source, peer, end: Connection::default() };
+
         let service = hyper::service::service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            let this = in_flight.begin();
+            let guard = in_flight.begin();
             let request = origin.mark(request);
             let server = self.clone();
             let user = user.clone();
             let address = address.clone();
-            async move { Ok::<_, Infallible>(this.attach_to(server.handle(request, user.as_ref(), &address).await)) }
+            async move { Ok::<_, Infallible>(guard.attach_to(server.handle(request, user.as_ref(), &address).await)) }
         });
+
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let silent = first_request_timeout(first_request, &has_request);
         let revoked = self.revoked(origin.peer.as_ref());
         tokio::pin!(silent, revoked);
+
         let mut leaving = false;
         let ended = loop {
             tokio::select! {
@@ -189,6 +195,7 @@ impl ApiServer {
                 }
             }
         };
+
         if let Err(error) = ended {
             tracing::debug!(%error, "connection failed");
         }

@@ -22,10 +22,12 @@ use crate::components::call::{Body as CallBody, Call};
 use crate::components::custom::CrdCache;
 use crate::components::custom::convert::Converter;
 use crate::components::fairness::Fairness;
+use crate::components::metrics::Metrics;
 use crate::components::openapi::OpenApiHashes;
 use crate::components::service_ranges::ServiceRanges;
 use crate::config::Config;
 use crate::config::environment::Environment;
+use crate::config::jwt::TokenSigner;
 use crate::config::limits::ApiLimits;
 use crate::context::Context;
 use crate::context::tasks::report_round;
@@ -47,6 +49,7 @@ use crate::protocol::memory_budget::{self, Connection, MemoryBudget};
 use crate::protocol::node::NodeConnector;
 use crate::protocol::stream::body;
 use crate::reconcilers::bootstrap;
+use crate::reconcilers::builtin_classes;
 use crate::reconcilers::crds;
 use crate::reconcilers::default_services;
 use crate::reconcilers::type_checking;
@@ -109,21 +112,21 @@ impl ApiServer {
         let context = Arc::new(Context { config, store: store.into() });
         let Context { config, store } = &*context;
         let selected = SelectorCache::default();
-        let reach = Dialer::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
-        let metrics = Arc::new(crate::components::metrics::Metrics::new(context.config.verb_labels));
-        let converter = Converter { context: context.clone(), reach: reach.clone(), metrics };
-        let authorizer = Arc::new(AuthorizerChain::start(context.clone(), reach.clone(), &plugins.authorizers)?);
+        let dialer = Dialer::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
+        let metrics = Arc::new(Metrics::new(context.config.verb_labels));
+        let converter = Converter { context: context.clone(), dialer: dialer.clone(), metrics };
+        let authorizer = Arc::new(AuthorizerChain::start(context.clone(), dialer.clone(), &plugins.authorizers)?);
         let (audit, delivery) = plugins.audit.as_ref().map(Audit::start).transpose()?.unzip();
         let state = Arc::new(State {
-            authenticator: Authenticator::start(context.clone(), reach.clone(), &plugins.authentication)?,
+            authenticator: Authenticator::start(context.clone(), dialer.clone(), &plugins.authentication)?,
             admission: AdmissionChain::start(converter.clone(), authorizer.clone(), &plugins.admission)?,
-            aggregator: Arc::new(Aggregator::start(context.clone(), reach.clone())),
+            aggregator: Arc::new(Aggregator::start(context.clone(), dialer.clone())),
             fairness: Fairness::new(config.limits.requests),
             budget: MemoryBudget::new(&config.limits),
             definitions: CrdCache::default(),
             service_ranges: ServiceRanges::default(),
             openapi: OpenApiHashes::default(),
-            dialer: reach.clone(),
+            dialer: dialer.clone(),
             metrics: converter.metrics.clone(),
             write_loops: Default::default(),
             ready: false.into(),
@@ -135,7 +138,7 @@ impl ApiServer {
         });
 
         if let Some(delivery) = delivery.flatten() {
-            context.tasks().spawn_once("audit-webhook", delivery.run(reach));
+            context.tasks().spawn_once("audit-webhook", delivery.run(dialer));
         }
         let server = ApiServer { state, grpc: None, extra_services: plugins.extra_services.into() };
         server.spawn_tasks();
@@ -185,7 +188,7 @@ impl ApiServer {
     }
 
     /// The signer of service account tokens.
-    pub fn token_signer(&self) -> &crate::config::jwt::TokenSigner {
+    pub fn token_signer(&self) -> &TokenSigner {
         &self.state.config.tokens
     }
 
@@ -202,7 +205,7 @@ impl ApiServer {
 
     /// Clears the cached HPA metrics, so that a new leader fetches them again.
     pub fn clear_custom_metrics(&self) {
-        self.state.aggregator.answers.write().clear();
+        self.state.aggregator.query_results.write().clear();
     }
 
     /// The server's clock and random number source, which controllers share.
@@ -257,7 +260,8 @@ impl ApiServer {
         let address = listener.local_addr()?.to_string();
         let acceptor = tls.map(TlsAcceptor::from);
         let connections = TaskTracker::new();
-        let gate = ConnectionLimiter::new(&self.state.config.limits);
+        let limiter = ConnectionLimiter::new(&self.state.config.limits);
+
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -271,14 +275,17 @@ impl ApiServer {
                     continue;
                 }
             };
-            let Some(pass) = gate.admit(from.ip()) else { continue };
+            let Some(permit) = limiter.admit(from.ip()) else { continue };
             let _ = stream.set_nodelay(true);
+
             let server = self.clone();
             let acceptor = acceptor.clone();
             let address = address.clone();
             let shutdown = shutdown.clone();
-            connections.spawn(async move { server.accept_connection(stream, pass, acceptor, address, shutdown).await });
+            connections
+                .spawn(async move { server.accept_connection(stream, permit, acceptor, address, shutdown).await });
         }
+
         connections.close();
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await;
         Ok(())
@@ -310,16 +317,18 @@ impl ApiServer {
             tracing::debug!(code = response.status().as_u16(), "request finished");
             return response;
         }
+
         let started = Instant::now();
         self.state.metrics.begin();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method().as_str(), request.uri().path(), &query);
-        let head = request.method() == Method::HEAD;
+        let is_head = request.method() == Method::HEAD;
         let accept = request.headers().get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default().to_string();
         let (info, unreadable) = match info {
             Ok(info) => (info, None),
             Err(status) => (RequestInfo::default(), Some(status)),
         };
+
         let mut trace = RequestTrace::of(&self.state, &request, &info);
         let outcome = match (unreadable, self.check_certificate(request.extensions().get::<PeerCertificate>())) {
             (None, Ok(())) => self.route(request, &info, query, certificate, address, &mut trace).await,
@@ -330,6 +339,7 @@ impl ApiServer {
                 Err(known.err().unwrap_or(status))
             }
         };
+
         let mut response = outcome.unwrap_or_else(|status| {
             let offers = Offers { shapes: Shapes::PlainOnly, protobuf: true };
             let wanted = media::negotiate(&accept, offers).unwrap_or_default();
@@ -339,9 +349,10 @@ impl ApiServer {
             .headers_mut()
             .entry(http::header::CACHE_CONTROL)
             .or_insert(HeaderValue::from_static("no-cache, private"));
-        if head {
+        if is_head {
             *response.body_mut() = Body::empty();
         }
+
         self.state.metrics.end_request(&self.state.kinds(), &info, response.status().as_u16(), started.elapsed());
         request_log::finished(&info, response.status().as_u16());
         trace.finish(response)
@@ -364,6 +375,7 @@ impl ApiServer {
         if stored <= memory_budget::SMALL_BYTES {
             return Ok(trace.capture_response(reply.encode(wanted, include)?).await);
         }
+
         let connection = parts.extensions.remove::<Connection>().unwrap_or_default();
         let reply = match reply {
             Reply::List(list) if respond::is_spliced(wanted) && !trace.wants_response_body() => {
@@ -378,12 +390,14 @@ impl ApiServer {
             }
             other => other,
         };
+
         let mut held = self.state.budget.take(reply.encoding_cost(wanted)).await?;
         let include = include.to_owned();
-        let made = self.state.budget.run_blocking(move || reply.encode(wanted, &include)).await??;
-        let (head, body) = made.into_parts();
+        let encoded = self.state.budget.run_blocking(move || reply.encode(wanted, &include)).await??;
+        let (head, body) = encoded.into_parts();
         let bytes = body.collect().await.map_err(Status::internal_error)?.to_bytes();
         trace.capture_response_bytes(&bytes);
+
         // The parsed objects are freed. Reserve only the encoded bytes, which the client may read slowly.
         held.shrink_to(bytes.len());
         let within = self.limits().read_timeout(bytes.len());
@@ -392,8 +406,10 @@ impl ApiServer {
 
     /// Rejects a certificate that is no longer valid, such as that of a removed node.
     pub(crate) fn check_certificate(&self, certificate: Option<&PeerCertificate>) -> Result<(), Status> {
-        let (Some(certificate), Some(check)) = (certificate, &self.state.config.certificates) else { return Ok(()) };
-        (check.check)(&certificate.der).map_err(|why| Status { message: why, ..Status::unauthorized() })
+        let Some(certificate) = certificate else { return Ok(()) };
+        let Some(check) = &self.state.config.certificates else { return Ok(()) };
+
+        (check.check)(&certificate.der).map_err(|message| Status { message, ..Status::unauthorized() })
     }
 
     /// Authenticates a request. `user` is the user of the connection's certificate, if any.
@@ -432,10 +448,14 @@ impl ApiServer {
             self.authenticate_request(request.headers(), request.extensions().get(), certificate, &info.path).await?;
         trace.set_user(&user).await;
         request_log::set_user(&user);
+
         let wanted = Attributes::from(info);
-        let other = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
-        other.iter().for_each(|other| trace.set_impersonated(other));
-        let user = other.map_or(user, |other| other.user);
+        let impersonation = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
+        if let Some(impersonation) = &impersonation {
+            trace.set_impersonated(impersonation);
+        }
+        let user = impersonation.map_or(user, |impersonation| impersonation.user);
+
         trace.set_flow_class(state.fairness.classify(&user, info));
         let decision = authorize::decide(&state.authorizer, &user, &wanted).await?;
         trace.set_decision(&decision);
@@ -443,11 +463,13 @@ impl ApiServer {
         if info.verb != "watch" && !dispatch::is_connect(info) {
             query.check_timeout()?;
         }
+
         if let Some(service) = aggregate::backend_for(&state.aggregator, info).await? {
             // The request is queued like any other, but holds no seat while it waits for the aggregated server.
             drop(state.fairness.acquire_seat(&user, info).await?);
             return Ok(aggregate::forward(&state.aggregator, &service, &user, request).await);
         }
+
         let (parts, body) = request.into_parts();
         if !info.is_resource {
             let _seat = state.fairness.acquire_seat(&user, info).await?;
@@ -481,6 +503,7 @@ impl ApiServer {
         let agent = manager_of(&text(USER_AGENT));
         let accept = text(ACCEPT);
         let content_type = text(CONTENT_TYPE);
+
         let kinds = match state.kinds() {
             kinds if kinds.by_resource(&info.group, &info.version, &info.resource).is_some() => kinds,
             // The CRD may have just been created through another server.
@@ -492,6 +515,7 @@ impl ApiServer {
         if !kinds.has_group(&info.group, &info.version) {
             return Ok(endpoints::not_found_page());
         }
+
         if dispatch::is_connect(info) {
             let request_parts =
                 RequestParts { user, info: info.clone(), query, body: CallBody::Empty, agent, fence: None };
@@ -500,6 +524,7 @@ impl ApiServer {
             trace.collect_from(&mut call);
             return reply;
         }
+
         // Negotiate the response format before any side effect.
         let kind = kinds.by_resource(&info.group, &info.version, &info.resource);
         let is_review = info.verb == "create" && kind.as_ref().is_some_and(|kind| !kind.is_stored());
@@ -510,6 +535,7 @@ impl ApiServer {
         let mut wanted = media::negotiate(&accept, offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
         wanted.pretty |= query.flag("pretty");
         let include = query.text("includeObject").to_string();
+
         let (body, _held) = request_body::body(body, media::essence(&content_type), &user.name, state).await?;
         let _seat = state.fairness.acquire_seat(&user, info).await?;
         let request_parts = RequestParts { user, info: info.clone(), query, body, agent, fence: None };
@@ -518,6 +544,7 @@ impl ApiServer {
         let reply = dispatch::reply(state, &mut call).await;
         trace.collect_from(&mut call);
         trace.outcome(&reply);
+
         let reply = self.encode_reply(reply?, wanted, &include, &mut parts, trace).await?;
         if info.verb == "watch" && body::is_websocket(&parts) {
             return body::send_as_messages(&mut parts, reply, true).await;
@@ -554,7 +581,7 @@ async fn prepare(client: Client) -> TaskResult {
     let first = || async {
         bootstrap::run(&client).await?;
         if state.config.controllers {
-            crate::reconcilers::builtin_classes::create_missing(&client).await?;
+            builtin_classes::create_missing(&client).await?;
         }
         default_services::ensure_services(state, &client).await
     };
@@ -564,7 +591,7 @@ async fn prepare(client: Client) -> TaskResult {
         flow_control::ensure(&client).await?;
         api_services::register(&client).await?;
         service_cidrs::ensure(&client).await?;
-        crate::reconcilers::builtin_classes::remove_disabled(&client).await
+        builtin_classes::remove_disabled(&client).await
     };
     let mut further = std::pin::pin!(retry_until_ok(further));
     let is_made = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut further).await.is_ok();

@@ -35,7 +35,7 @@ impl ContinueToken {
 
     /// The error is the message for the client.
     pub fn decode(text: &str) -> Result<Self, String> {
-        let invalid = |why: String| format!("invalid continue token: continue key is not valid: {why}");
+        let invalid = |reason: String| format!("invalid continue token: continue key is not valid: {reason}");
         let bytes = B64.decode(text).map_err(|e| invalid(base64_problem(&e, text)))?;
         let value: Value = skiff_json::from_slice(&bytes).map_err(|_| invalid(json_problem(&bytes)))?;
         if value.get("v").and_then(Value::as_str) != Some("meta.k8s.io/v1") {

@@ -37,6 +37,7 @@ impl Stored {
         write_string(&mut out, kind);
         out.extend_from_slice(b",\"apiVersion\":");
         write_string(&mut out, api_version);
+
         out.extend_from_slice(b",\"metadata\":{");
         let mut first = true;
         if let Some(metadata) = object.get("metadata").and_then(Value::as_object) {
@@ -45,11 +46,13 @@ impl Stored {
             }
         }
         out.push(b'}');
+
         first = false;
         for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "kind" | "apiVersion" | "metadata")) {
             field(&mut out, key, value, &mut first);
         }
         out.push(b'}');
+
         Bytes::copy_from_slice(&out)
     }
 
@@ -91,6 +94,7 @@ impl Stored {
         } else {
             out.push(b'{');
         }
+
         let inside = at + METADATA.len();
         out.extend_from_slice(METADATA);
         if self.revision != 0 {

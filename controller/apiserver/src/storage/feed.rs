@@ -50,6 +50,7 @@ impl Feed {
                 self.relist().await?;
                 continue;
             };
+
             let next = tokio::select! {
                 next = watcher.next() => next,
                 Ok(()) = self.kinds.changed() => {
@@ -114,6 +115,7 @@ impl Feed {
                 added.push(prefix);
             }
         }
+
         for prefix in added {
             let request = RangeRequest {
                 range: keys::range(&prefix),
@@ -128,6 +130,7 @@ impl Feed {
                 }
             }
         }
+
         self.known = kinds.clone();
         self.queue.extend([FeedEvent::Kinds(kinds.summary()), FeedEvent::Reached(self.reached)]);
         Some(())

@@ -1,5 +1,5 @@
 //! Converts stored objects on read: to the requested version, and with defaults that were added to the schema since.
-//! `custom::convert` handles conversions that need a webhook.
+//! `components::custom::convert` handles conversions that need a webhook.
 
 use super::claim_times;
 use super::encode::Stored;

@@ -84,10 +84,10 @@ impl EncryptionAtRest {
 pub enum Error {
     #[error(transparent)]
     Store(#[from] skiff_store::Error),
-    #[error("{key} cannot be read: {why}")]
-    Sealed { key: String, why: DecryptError },
-    #[error("{key} cannot be written: {why}")]
-    NotSealed { key: String, why: skiff_identity::Error },
+    #[error("{key} cannot be read: {reason}")]
+    Sealed { key: String, reason: DecryptError },
+    #[error("{key} cannot be written: {reason}")]
+    NotSealed { key: String, reason: skiff_identity::Error },
     #[error(
         "{key} cannot be written: this server does not have the current encryption key; it must get the key from another server, or from a backup of server/sealing.keys (see `skiff secrets-encrypt status`)"
     )]
@@ -107,7 +107,7 @@ pub enum WatchError {
 #[derive(Clone)]
 pub struct ObjectStore {
     store: Store,
-    sealing: EncryptionAtRest,
+    encryption: EncryptionAtRest,
     kinds: Kinds,
     /// Its transactions are steps of a deletion, which a full store accepts.
     is_deleting: bool,
@@ -121,8 +121,8 @@ impl From<Store> for ObjectStore {
 }
 
 impl ObjectStore {
-    pub fn new(store: Store, sealing: EncryptionAtRest) -> ObjectStore {
-        ObjectStore { store, sealing, kinds: Kinds::default(), is_deleting: false }
+    pub fn new(store: Store, encryption: EncryptionAtRest) -> ObjectStore {
+        ObjectStore { store, encryption, kinds: Kinds::default(), is_deleting: false }
     }
 
     /// A handle for the writes that a deletion needs (see [`Store::txn_for_deletion`]).
@@ -140,7 +140,7 @@ impl ObjectStore {
     }
 
     pub fn sealing(&self) -> &EncryptionAtRest {
-        &self.sealing
+        &self.encryption
     }
 
     /// The registry of served kinds.
@@ -154,7 +154,7 @@ impl ObjectStore {
 
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let mut found = self.range_sealed(request).await?;
-        open_all(&self.sealing.keys, &mut found)?;
+        open_all(&self.encryption.keys, &mut found)?;
         Ok(found)
     }
 
@@ -174,7 +174,7 @@ impl ObjectStore {
 
     /// Whether this server has the current encryption key, and therefore all available keys.
     pub fn has_keys(&self) -> bool {
-        self.sealing.plan.as_ref().is_none_or(|following| following.follows.borrow().is_some())
+        self.encryption.plan.as_ref().is_none_or(|following| following.follows.borrow().is_some())
     }
 
     /// Decrypts a value that was read directly from the store.
@@ -182,7 +182,7 @@ impl ObjectStore {
     /// # Errors
     /// This server lacks its key, or the value is corrupt.
     pub fn decrypt(&self, kv: &KeyValue) -> Result<Bytes, Error> {
-        Ok(open(&self.sealing.keys, kv)?.unwrap_or_else(|| kv.value.clone()))
+        Ok(open(&self.encryption.keys, kv)?.unwrap_or_else(|| kv.value.clone()))
     }
 
     /// Reads the given keys, in order, from this member at a revision.
@@ -195,40 +195,41 @@ impl ObjectStore {
         revision: Revision,
     ) -> Result<Vec<KeyValue>, Error> {
         let mut pairs = self.pairs_sealed(keys, revision)?;
-        open_pairs(&self.sealing.keys, &mut pairs)?;
+        open_pairs(&self.encryption.keys, &mut pairs)?;
         Ok(pairs)
     }
 
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
         let encrypted_key = txn.success.iter().chain(&txn.failure).find_map(|op| match op {
-            Op::Put(put) if self.sealing.covers(&put.key) => Some(display_key(&put.key)),
+            Op::Put(put) if self.encryption.covers(&put.key) => Some(display_key(&put.key)),
             _ => None,
         });
-        let mut done = match (encrypted_key, &self.sealing.plan) {
+        let mut done = match (encrypted_key, &self.encryption.plan) {
             (Some(key), Some(following)) => self.txn_by_plan(txn, key, following.clone()).await?,
             (Some(_), None) => self.submit(self.sealed(txn)?).await?,
             (None, _) => self.submit(txn).await?,
         };
         for response in &mut done.responses {
             if let OpResponse::Range(found) = response {
-                open_all(&self.sealing.keys, found)?;
+                open_all(&self.encryption.keys, found)?;
             }
         }
         Ok(done)
     }
 
     pub async fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
-        Ok(Watcher { watcher: self.store.watch(request).await?, keys: self.sealing.keys.clone() })
+        Ok(Watcher { watcher: self.store.watch(request).await?, keys: self.encryption.keys.clone() })
     }
 
     /// Runs a transaction conditional on the encryption plan. If the plan changed, it re-encrypts and retries.
     async fn txn_by_plan(&self, txn: Txn, key: String, mut following: PlanGuard) -> Result<TxnResponse, Error> {
-        let tried = async {
+        let attempts = async {
             loop {
                 let Ok(follows) = following.follows.wait_for(Option::is_some).await.map(|r| *r) else {
                     return Err(Error::Store(skiff_store::Error::Stopped));
                 };
                 let follows = follows.unwrap_or_default();
+
                 let mut sealed = self.sealed(txn.clone())?;
                 sealed.compare.push(Compare::mod_revision(following.plan, follows));
                 let plan = RangeRequest { range: KeyRange::key(following.plan), ..Default::default() };
@@ -237,6 +238,7 @@ impl ObjectStore {
                 if done.succeeded {
                     return Ok(done);
                 }
+
                 let Some(OpResponse::Range(plan)) = done.responses.pop() else { return Ok(done) };
                 if plan.kvs.first().map_or(0, |kv| kv.mod_revision) == follows {
                     return Ok(done);
@@ -246,7 +248,8 @@ impl ObjectStore {
                 };
             }
         };
-        tokio::time::timeout(KEY_WAIT_TIMEOUT, tried).await.unwrap_or(Err(Error::NotReady { key }))
+
+        tokio::time::timeout(KEY_WAIT_TIMEOUT, attempts).await.unwrap_or(Err(Error::NotReady { key }))
     }
 
     fn sealed(&self, mut txn: Txn) -> Result<Txn, Error> {
@@ -256,11 +259,11 @@ impl ObjectStore {
 
     fn seal(&self, op: &mut Op) -> Result<(), Error> {
         let Op::Put(put) = op else { return Ok(()) };
-        if !self.sealing.covers(&put.key) {
+        if !self.encryption.covers(&put.key) {
             return Ok(());
         }
-        let sealed = self.sealing.keys.seal(&put.key, &put.value);
-        if let Some(sealed) = sealed.map_err(|why| Error::NotSealed { key: display_key(&put.key), why })? {
+        let sealed = self.encryption.keys.seal(&put.key, &put.value);
+        if let Some(sealed) = sealed.map_err(|reason| Error::NotSealed { key: display_key(&put.key), reason })? {
             put.value = Bytes::from(sealed);
         }
         Ok(())
@@ -283,7 +286,7 @@ fn open_pairs(keys: &Keyring, pairs: &mut [KeyValue]) -> Result<(), Error> {
 /// The plaintext of a value, or `None` if it is not encrypted.
 fn open(keys: &Keyring, kv: &KeyValue) -> Result<Option<Bytes>, Error> {
     let decrypt = keys.open(&kv.key, &kv.value);
-    Ok(decrypt.map_err(|why| Error::Sealed { key: display_key(&kv.key), why })?.map(Bytes::from))
+    Ok(decrypt.map_err(|reason| Error::Sealed { key: display_key(&kv.key), reason })?.map(Bytes::from))
 }
 
 fn open_batch(keys: &Keyring, mut batch: WatchBatch) -> Result<WatchBatch, WatchError> {

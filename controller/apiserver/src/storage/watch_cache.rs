@@ -215,6 +215,7 @@ impl<I: Index> WatchCache<I> {
             let request = RangeRequest { range, revision, serializable: true, ..Default::default() };
             objects.extend(store.store().range(request).await?.kvs);
         }
+
         let mut snapshot = self.inner.snapshot.write();
         snapshot.index.set_kinds(&kinds, &outdated);
         for kv in &objects {
@@ -223,6 +224,7 @@ impl<I: Index> WatchCache<I> {
             }
         }
         drop(snapshot);
+
         // Wakes `reload_while`.
         self.inner.reached.send_modify(|_| {});
         Ok(())
@@ -233,6 +235,7 @@ impl<I: Index> WatchCache<I> {
         if batch.events.is_empty() && !is_newer {
             return Ok(());
         }
+
         {
             let mut snapshot = self.inner.snapshot.write();
             for event in &batch.events {
@@ -244,6 +247,7 @@ impl<I: Index> WatchCache<I> {
             }
             snapshot.revision = snapshot.revision.max(batch.revision);
         }
+
         if is_newer {
             self.inner.reached.send_replace(batch.revision);
         }

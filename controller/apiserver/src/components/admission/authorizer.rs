@@ -31,6 +31,7 @@ impl Authorizer for RbacAuthorizer {
         if user.is_in(MASTERS) {
             return AuthorizationDecision { is_allowed: true, reason: String::new() };
         }
+
         let attributes = Attributes {
             verb: check.verb.clone(),
             group: check.group.clone(),

@@ -34,8 +34,8 @@ pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
         let was = before.iter().find(same);
         for key in ["lastUpdateTime", "lastTransitionTime"] {
             if meta::str_at(condition, &[key]).is_empty() {
-                let kept = was.and_then(|w| w.get(key)).filter(|t| !t.is_null());
-                condition[key] = kept.cloned().unwrap_or_else(|| json!(meta::format_time(now)));
+                let previous = was.and_then(|w| w.get(key)).filter(|t| !t.is_null());
+                condition[key] = previous.cloned().unwrap_or_else(|| json!(meta::format_time(now)));
             }
         }
     }
@@ -46,10 +46,12 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
     if !is_request(admission) {
         return Ok(());
     }
+
     let signer = meta::str_at(admission.old.unwrap_or(object), &["spec", "signerName"]).to_string();
     let part = |object: &Value, key: &str| meta::at(object, &["status", key]).cloned().unwrap_or_default();
     let old = admission.old.cloned().unwrap_or_default();
     let changed = |key: &str| part(object, key) != part(&old, key);
+
     match (admission.operation, admission.call.info.subresource.as_str()) {
         (Operation::Create, "") if signer == CLIENT_SIGNER && requests_masters_group(object) => {
             let reason = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
@@ -81,6 +83,7 @@ async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: 
             return Ok(());
         }
     }
+
     let reason = format!("user not permitted to {verb} requests with signerName {signer:?}");
     Err(admission.forbidden(meta::name(object), &reason))
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 pub struct AdmissionChain {
     pub(super) context: Arc<Context>,
-    pub(super) reach: Dialer,
+    pub(super) dialer: Dialer,
     pub(super) metrics: Arc<Metrics>,
     pub(super) authorizer: Arc<AuthorizerChain>,
     pub(super) converter: Converter,
@@ -28,12 +28,12 @@ impl AdmissionChain {
         authorizer: Arc<AuthorizerChain>,
         options: &AdmissionOptions,
     ) -> anyhow::Result<AdmissionChain> {
-        let Converter { context, reach, metrics } = converter.clone();
+        let Converter { context, dialer, metrics } = converter.clone();
         let optional = OptionalPlugins::load(options)?;
         let webhooks = Webhooks::default();
         let policies = Policies::default();
         context.spawn_cache("webhook-cache", &webhooks, Webhooks::follow);
         context.spawn_cache("admission-policy-cache", &policies, Policies::follow);
-        Ok(AdmissionChain { context, reach, metrics, authorizer, converter, optional, webhooks, policies })
+        Ok(AdmissionChain { context, dialer, metrics, authorizer, converter, optional, webhooks, policies })
     }
 }

@@ -26,8 +26,8 @@ async fn default_of(
     let mut marked = all(context, group, resource).await?;
     marked.retain(|class| meta::annotation(class, annotation) == Some("true"));
     marked.sort_by(|a, b| {
-        let made = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
-        made.then_with(|| meta::name(a).cmp(meta::name(b)))
+        let by_age = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
+        by_age.then_with(|| meta::name(a).cmp(meta::name(b)))
     });
     Ok(marked.first().map(|class| meta::name(class).to_string()))
 }
@@ -52,10 +52,13 @@ pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Res
         ),
         _ => return Ok(()),
     };
-    let named = meta::at(object, &["spec", field]).is_some() || meta::annotation(object, legacy_annotation).is_some();
-    if named || !object["spec"].is_object() || !admission.call.info.subresource.is_empty() {
+
+    let has_class =
+        meta::at(object, &["spec", field]).is_some() || meta::annotation(object, legacy_annotation).is_some();
+    if has_class || !object["spec"].is_object() || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
+
     if let Some(name) = default_of(&admission.chain.context, group, resource, mark).await? {
         object["spec"][field] = json!(name);
     }
@@ -68,6 +71,7 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
     let Some(old) = admission.old.filter(|_| is_update && admission.call.kind.is("", "PersistentVolumeClaim")) else {
         return Ok(());
     };
+
     let size = |claim: &Value| {
         let size = meta::at(claim, &["spec", "resources", "requests", "storage"]);
         size.and_then(Quantity::from_value).map_or(0, |size| size.value())
@@ -75,10 +79,12 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
     if size(object) <= size(old) {
         return Ok(());
     }
+
     let reject = |reason: &str| Err(admission.forbidden(meta::name(object), reason));
     if meta::str_at(old, &["status", "phase"]) != "Bound" {
         return reject("Only bound persistent volume claims can be expanded");
     }
+
     let key =
         keys::object_of("storage.k8s.io", "storageclasses", "", meta::str_at(object, &["spec", "storageClassName"]));
     let class = admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|class| class.decode());

@@ -5,6 +5,7 @@
 
 use super::{Admission, Operation};
 use crate::components::auth::rbac::{Attributes, RoleRef, Rule, escalation_message, rules_of, uncovered};
+use crate::components::auth::user::MASTERS;
 use skiff_api::status::Status;
 use skiff_json::Value;
 use skiff_types::meta;
@@ -17,14 +18,16 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
         return Ok(());
     }
     let user = admission.call.user.clone();
-    if user.is_in(crate::components::auth::user::MASTERS) {
+    if user.is_in(MASTERS) {
         return Ok(());
     }
+
     let namespace = admission.call.key_namespace().to_string();
     // Check every write, not only rule changes: a label can add the rules to an aggregated role.
     if admission.old.is_some_and(|old| changes_only_gc_fields(old, object)) {
         return Ok(());
     }
+
     let policy = &admission.chain.authorizer.policy;
     policy.refresh(&admission.chain.context.store).await?;
     let role = kind.kind.ends_with("Binding").then(|| bound_role(object));
@@ -36,6 +39,7 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
     if policy.allows(&user, &bypass) {
         return Ok(());
     }
+
     let wanted = match &role {
         Some(role) => match policy.rules_of_role(role, &namespace) {
             Some(rules) => rules.to_vec(),
@@ -43,21 +47,23 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
         },
         None => rules_of(object),
     };
-    let owned = policy.rules_for(&user, &namespace).0;
-    let Ok(missing) = uncovered(&owned, &wanted) else {
+    let held = policy.rules_for(&user, &namespace).0;
+    let Ok(missing) = uncovered(&held, &wanted) else {
         let reason = "its rules expand to too many permissions to compare with yours; use fewer verbs, groups or resources per rule";
         return Err(admission.forbidden(meta::name(object), reason));
     };
     if !missing.is_empty() {
         return Err(admission.forbidden(meta::name(object), &escalation_message(&user, &missing)));
     }
+
     let is_aggregated = |role: &Value| role.get("aggregationRule").is_some_and(|rule| !rule.is_null());
     if (is_aggregated(object) || admission.old.is_some_and(is_aggregated))
-        && uncovered(&owned, &everything()) != Ok(Vec::new())
+        && uncovered(&held, &everything()) != Ok(Vec::new())
     {
         let reason = "must have cluster-admin privileges to use the aggregationRule";
         return Err(admission.forbidden(meta::name(object), reason));
     }
+
     Ok(())
 }
 

@@ -83,8 +83,12 @@ fn times(object: &Value) -> ClaimTimes<'_> {
 /// The names of an object's claims.
 fn names(kind: &str, object: &Value) -> BTreeSet<String> {
     let list = |field| list_at(object, &["spec", field]).iter();
-    let listener = |one: &Value| {
-        listener_claim(str_at(one, &["hostname"]), one["port"].as_u64().unwrap_or(0), str_at(one, &["protocol"]))
+    let listener = |listener: &Value| {
+        listener_claim(
+            str_at(listener, &["hostname"]),
+            listener["port"].as_u64().unwrap_or(0),
+            str_at(listener, &["protocol"]),
+        )
     };
     match kind {
         "Ingress" if list("rules").len() == 0 => [String::new()].into(),

@@ -63,6 +63,7 @@ impl Admission<'_> {
         if policy::mutate(self, object, false).await? {
             self.apply_builtin_mutations(object).await?;
         }
+
         let mut rounds = Reinvocation::default();
         webhook::mutate(self, object, &mut rounds).await?;
         if rounds.begin_second() {
@@ -76,6 +77,7 @@ impl Admission<'_> {
             }
             webhook::mutate(self, object, &mut rounds).await?;
         }
+
         state_annotations::protect(self, object);
         Ok(())
     }
@@ -104,29 +106,33 @@ impl Admission<'_> {
 
     /// Applies the built-in mutations. Idempotent.
     async fn apply_builtin_mutations(&mut self, object: &mut Value) -> Result<(), Status> {
-        let main = self.call.info.subresource.is_empty();
-        let creates = self.operation == Operation::Create;
+        let is_main_resource = self.call.info.subresource.is_empty();
+        let is_create = self.operation == Operation::Create;
+
         namespace::label(self, object);
         limits::apply_defaults(self, object).await?;
         certificates::stamp(self, object, self.chain.context.now());
-        if main && self.call.kind.is("", "Pod") {
-            if creates {
+
+        if is_main_resource && self.call.kind.is("", "Pod") {
+            if is_create {
                 pod::service_account(self, object).await?;
                 pod::priority(self, object).await?;
             }
             pod::default_tolerations(object);
             optional_steps::mutate(self, object).await?;
-            if creates {
+            if is_create {
                 classes::runtime_class(self, object).await?;
             }
         }
-        if main && creates && self.call.kind.is("", "Node") {
+
+        if is_main_resource && is_create && self.call.kind.is("", "Node") {
             node::taint_until_ready(object);
         }
-        if creates {
+        if is_create {
             classes::default_class(self, object).await?;
             self.set_requester(object);
         }
+
         Ok(())
     }
 

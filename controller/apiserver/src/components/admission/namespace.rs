@@ -2,9 +2,11 @@
 //! from deletion.
 
 use super::{Admission, Operation};
+use crate::components::call::Body;
 use crate::components::call::Call;
 use crate::context::Context;
 use crate::storage::keys;
+use crate::storage::peek::peek_text;
 use crate::storage::read::Consistency;
 use skiff_api::status::Status;
 use skiff_json::{Value, json};
@@ -20,20 +22,20 @@ pub async fn check_target_namespace(context: &Context, call: &Call) -> Result<Op
     if namespace.is_empty() || call.kind.is("", "Namespace") {
         return Ok(None);
     }
+
     let key = keys::object_of("", "namespaces", "", namespace);
     let mut found = context.read_key(&key, Consistency::Local).await?;
     if found.is_none() {
         found = context.read_key(&key, Consistency::Linearizable).await?;
     }
     let found = found.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
+
     if meta::is_being_deleted(&found.decode()) {
         let reason = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let name = match &call.body {
-            crate::components::call::Body::Value(value) => meta::name(value).to_string(),
-            crate::components::call::Body::Raw { bytes, .. } => {
-                crate::storage::peek::peek_text(bytes, &["metadata", "name"]).unwrap_or_default()
-            }
-            crate::components::call::Body::Empty => String::new(),
+            Body::Value(value) => meta::name(value).to_string(),
+            Body::Raw { bytes, .. } => peek_text(bytes, &["metadata", "name"]).unwrap_or_default(),
+            Body::Empty => String::new(),
         };
         let mut status = Status::forbidden(&call.kind.group, &call.kind.plural, &name, &reason);
         if let Some(details) = &mut status.details {
@@ -45,6 +47,7 @@ pub async fn check_target_namespace(context: &Context, call: &Call) -> Result<Op
         }
         return Err(status);
     }
+
     Ok(Some((key, found.revision)))
 }
 

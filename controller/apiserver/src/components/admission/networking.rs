@@ -21,6 +21,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     if object.is_null() || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
+
     let kind = admission.call.kind.clone();
     let old = admission.old;
     let changes = |fields: &[&str]| old.is_none_or(|old| fields.iter().any(|at| old["spec"][at] != object["spec"][at]));
@@ -38,13 +39,16 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         ("networking.k8s.io", "Ingress") => {
             let warnings = ingress_warnings(admission.call.key_namespace(), object);
             if !warnings.is_empty() && is_own_ingress(&admission.chain.context, object).await? {
-                warnings.into_iter().for_each(|warning| admission.call.warn(warning));
+                for warning in warnings {
+                    admission.call.warn(warning);
+                }
             }
             None
         }
         _ => None,
     };
-    denial.map_or(Ok(()), |why| Err(admission.forbidden(meta::name(object), &why)))
+
+    denial.map_or(Ok(()), |reason| Err(admission.forbidden(meta::name(object), &reason)))
 }
 
 fn ingress_warnings(namespace: &str, ingress: &Value) -> Vec<String> {
@@ -76,8 +80,9 @@ fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
 
 /// A load balancer's own addresses. Those with a list of ports are nodes' addresses, which all load balancers share.
 fn assigned_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
-    let own = list_at(service, &["status", "loadBalancer", "ingress"]).iter().filter(|one| one["ports"].is_null());
-    own.filter_map(|one| one["ip"].as_str()?.parse().ok())
+    let own =
+        list_at(service, &["status", "loadBalancer", "ingress"]).iter().filter(|ingress| ingress["ports"].is_null());
+    own.filter_map(|ingress| ingress["ip"].as_str()?.parse().ok())
 }
 
 /// Why a Service may not have an external IP, or a port on one, that this write adds.
@@ -103,7 +108,9 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
     let all = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;
     for other in all.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok()) {
         if meta::namespace(&other) == admission.call.key_namespace() {
-            assigned_ips(&other).for_each(|ip| pooled.retain(|one| **one != ip));
+            for ip in assigned_ips(&other) {
+                pooled.retain(|pooled_ip| **pooled_ip != ip);
+            }
             continue;
         }
         let common: Vec<_> = ports(&other).intersection(&own_ports).copied().collect();

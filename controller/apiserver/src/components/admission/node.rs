@@ -49,18 +49,15 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         "" => meta::name(if object.is_null() { old } else { object }),
         name => name,
     };
+
     let sub = call.info.subresource.as_str();
     let reason = match (call.kind.group.as_str(), call.kind.kind.as_str()) {
         ("", "Node") => node_write(node, admission.operation, name, object, old),
         ("", "Pod") => match (sub, admission.operation) {
             ("", Operation::Create) => {
                 let key = keys::object_of("", "nodes", "", node);
-                let own = admission
-                    .chain
-                    .context
-                    .read_key(&key, Consistency::Linearizable)
-                    .await?
-                    .map(|found| found.decode());
+                let stored = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
+                let own = stored.map(|found| found.decode());
                 mirror_pod(node, object, own.as_ref().map(meta::uid))
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),
@@ -75,21 +72,23 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         ("certificates.k8s.io", "CertificateSigningRequest") => certificate(node, object),
         _ => None,
     };
+
     match reason {
         None => Ok(()),
         Some(reason) => Err(Status::forbidden(&call.kind.group, &call.kind.plural, name, &reason)),
     }
 }
 
-fn on_node(node: &str, pod: &Value, what: &str) -> Option<String> {
+fn on_node(node: &str, pod: &Value, action: &str) -> Option<String> {
     let there = meta::str_at(pod, &["spec", "nodeName"]) == node;
-    (!there).then(|| format!("node {node:?} can only {what} with spec.nodeName set to itself"))
+    (!there).then(|| format!("node {node:?} can only {action} with spec.nodeName set to itself"))
 }
 
 fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &Value) -> Option<String> {
     if name != node {
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
     }
+
     let labels = changed_labels(old, new).join(", ");
     let differs =
         |path: &[&str]| meta::at(new, path).filter(|v| !v.is_null()) != meta::at(old, path).filter(|v| !v.is_null());
@@ -127,8 +126,10 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
     if let Some(reason) = on_node(node, pod, "create pods") {
         return Some(reason);
     }
-    let only =
-        |what: &str| Some(format!("node {node:?} can only create pods with {what} owner reference set to itself"));
+
+    let only = |qualifier: &str| {
+        Some(format!("node {node:?} can only create pods with {qualifier} owner reference set to itself"))
+    };
     let owner = match meta::owner_references(pod) {
         [] => return only("an"),
         [owner] => owner,
@@ -149,6 +150,7 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         let got = meta::str_at(owner, &["uid"]);
         return Some(format!("node {node} UID mismatch: expected {own_uid} got {got}"));
     }
+
     // Remove the mirror annotation, which would hide the pod's references.
     let mut bare = pod.clone();
     meta::unset(&mut bare, "annotations");
@@ -164,11 +166,12 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
     if sources().any(|s| s.get("clusterTrustBundle").is_some_and(|t| !t.is_null())) {
         named.push("clustertrustbundles");
     }
+
     let order =
         ["serviceaccounts", "secrets", "configmaps", "clustertrustbundles", "persistentvolumeclaims", "resourceclaims"];
     let first = order.iter().find(|resource| named.contains(resource))?;
-    let what = if *first == "serviceaccounts" { "a service account" } else { first };
-    Some(format!("node {node:?} can not create pods that reference {what}"))
+    let referenced = if *first == "serviceaccounts" { "a service account" } else { first };
+    Some(format!("node {node:?} can not create pods that reference {referenced}"))
 }
 
 fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
@@ -222,9 +225,9 @@ fn certificate(node: &str, request: &Value) -> Option<String> {
     if !matches!(signer, "kubernetes.io/kube-apiserver-client-kubelet" | "kubernetes.io/kubelet-serving") {
         return Some(format!("node {node:?} cannot request certificates from signer {signer:?}"));
     }
-    let mine = subject_of(request)
+    let is_own = subject_of(request)
         .is_some_and(|(name, groups)| name.strip_prefix(NODE_USER_PREFIX) == Some(node) && groups == [NODES]);
-    (!mine).then(|| format!("node {node:?} can only request certificates for {NODE_USER_PREFIX}{node} in {NODES}"))
+    (!is_own).then(|| format!("node {node:?} can only request certificates for {NODE_USER_PREFIX}{node} in {NODES}"))
 }
 
 /// The common name and organizations in a certificate request.
@@ -260,6 +263,7 @@ pub fn token(
     driver_audiences: &[String],
 ) -> Result<(), Status> {
     let Some(node) = user.node() else { return Ok(()) };
+
     let reject = |reason: &str| Err(Status::forbidden("", "serviceaccounts", account, reason));
     let bound = |key: &str| meta::str_at(request, &["spec", "boundObjectRef", key]);
     if bound("kind") != "Pod" || bound("apiVersion") != "v1" || bound("name").is_empty() {
@@ -268,6 +272,7 @@ pub fn token(
     if bound("uid").is_empty() {
         return reject("node requested token with a pod binding without a uid");
     }
+
     let Some(pod) = pod else { return Err(Status::not_found("", "pods", bound("name"))) };
     if meta::uid(pod) != bound("uid") {
         return reject(&format!(
@@ -279,19 +284,21 @@ pub fn token(
     if meta::str_at(pod, &["spec", "nodeName"]) != node {
         return reject("node requested token bound to a pod scheduled on a different node");
     }
+
     let wanted = match meta::list_at(request, &["spec", "audiences"]) {
         [] => "",
-        [one] => one.as_str().unwrap_or_default(),
+        [audience] => audience.as_str().unwrap_or_default(),
         _ => return reject("node may only request 0 or 1 audiences"),
     };
     let sources =
         meta::list_at(pod, &["spec", "volumes"]).iter().flat_map(|v| meta::list_at(v, &["projected", "sources"]));
     let mut tokens = sources.filter_map(|s| s.get("serviceAccountToken").filter(|t| t.is_object()));
     if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted)
-        || driver_audiences.iter().any(|one| one == wanted)
+        || driver_audiences.iter().any(|audience| audience == wanted)
     {
         return Ok(());
     }
+
     reject(&format!(
         "audience {wanted:?} not found in pod spec volume, {} is not authorized to request service account tokens for this audience",
         user.name

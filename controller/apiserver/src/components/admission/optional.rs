@@ -85,30 +85,32 @@ impl OptionalPlugins {
     /// # Errors
     /// A plugin name is unknown, or the configuration is invalid.
     pub fn load(options: &AdmissionOptions) -> anyhow::Result<OptionalPlugins> {
-        let mut found = OptionalPlugins::default();
+        let mut plugins = OptionalPlugins::default();
         for name in &options.plugins {
             match name.as_str() {
-                "AlwaysPullImages" => found.pulls_always = true,
-                "ExtendedResourceToleration" => found.tolerates_extended = true,
-                "PodNodeSelector" => found.node_selectors = Some(BTreeMap::new()),
+                "AlwaysPullImages" => plugins.pulls_always = true,
+                "ExtendedResourceToleration" => plugins.tolerates_extended = true,
+                "PodNodeSelector" => plugins.node_selectors = Some(BTreeMap::new()),
                 name if ALWAYS_ENABLED.contains(&name) => {}
                 name => anyhow::bail!(
                     "enable-admission-plugins plugin {name:?} is unknown; AlwaysPullImages, ExtendedResourceToleration and PodNodeSelector can be enabled"
                 ),
             }
         }
+
         if let Some(path) = &options.configuration {
             let config: AdmissionConfiguration =
                 config_file::load(path, |text| config_file::parse(text, "AdmissionConfiguration", &VERSIONS))?;
             for plugin in config.plugins {
                 let name = plugin.name.clone();
                 let selectors = plugin.selectors(path).with_context(|| format!("plugins: {name}"))?;
-                if let Some(all) = &mut found.node_selectors {
+                if let Some(all) = &mut plugins.node_selectors {
                     all.extend(selectors);
                 }
             }
         }
-        Ok(found)
+
+        Ok(plugins)
     }
 
     /// Applies the mutations that need no other object. `old` is the pod before an update.
@@ -135,7 +137,7 @@ impl PluginConfiguration {
             (None, None) => NodeSelectors::default(),
         };
         let read = |(name, text): (String, String)| {
-            let labels = labels(&text).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
+            let labels = labels(&text).map_err(|reason| anyhow::anyhow!("{name}: {reason}"))?;
             Ok((name, labels))
         };
         config.pod_node_selector_plugin_config.into_iter().map(read).collect()
@@ -145,11 +147,11 @@ impl PluginConfiguration {
 /// Reads `a=b,c=d`.
 pub(super) fn labels(text: &str) -> Result<Labels, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let one = |part: &str| match part.split('=').collect::<Vec<_>>()[..] {
+    let parse_label = |part: &str| match part.split('=').collect::<Vec<_>>()[..] {
         [key, value] => Ok((key.trim().to_owned(), value.trim().to_owned())),
         _ => Err(format!("invalid selector: [{part}]")),
     };
-    parts.map(one).collect()
+    parts.map(parse_label).collect()
 }
 
 /// Whether a write adds an image to the pod. Otherwise there is nothing to pull, and an existing pod's pull policy is
@@ -182,15 +184,16 @@ fn tolerate_extended(pod: &mut Value) {
             wanted.extend(requests.map(|(name, _)| name).filter(is_extended).cloned());
         }
     }
-    let mut all = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
+
+    let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
     for name in &wanted {
         let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
-        if !all.contains(&toleration) {
-            all.push(toleration);
+        if !tolerations.contains(&toleration) {
+            tolerations.push(toleration);
         }
     }
     if !wanted.is_empty() {
-        pod["spec"]["tolerations"] = Value::Array(all);
+        pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
 }
 

@@ -15,18 +15,21 @@ pub async fn mutate(admission: &Admission<'_>, pod: &mut Value) -> Result<(), St
     let Some(selectors) = rules.node_selectors.as_ref().filter(|_| admission.operation == Operation::Create) else {
         return Ok(());
     };
+
     let reject = |reason: &str| admission.forbidden(meta::name(pod), reason);
     let name = admission.call.namespace();
     let key = keys::object_of("", "namespaces", "", name);
     let namespace =
         admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|found| found.decode());
     let annotation = namespace.as_ref().and_then(|namespace| meta::annotation(namespace, NODE_SELECTOR));
-    let of = |name: &str| selectors.get(name).cloned().unwrap_or_default();
+
+    let configured = |name: &str| selectors.get(name).cloned().unwrap_or_default();
     let required = match annotation {
         Some(text) => labels(text).map_err(|reason| reject(&reason))?,
-        None => of("clusterDefaultNodeSelector"),
+        None => configured("clusterDefaultNodeSelector"),
     };
-    let selector = select_nodes(pod, &required, &of(name)).map_err(reject)?;
+
+    let selector = select_nodes(pod, &required, &configured(name)).map_err(reject)?;
     if !selector.is_empty() && pod["spec"].is_object() {
         pod["spec"]["nodeSelector"] = Value::Object(selector);
     }

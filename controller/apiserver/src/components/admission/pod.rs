@@ -4,6 +4,7 @@ use super::Admission;
 use crate::components::auth::pod_graph::used_by;
 use crate::components::call::metadata::random_suffix;
 use crate::config::environment::Environment;
+use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::kinds;
 use skiff_api::status::Status;
@@ -20,9 +21,12 @@ const TOKEN_SECONDS: i64 = 3607;
 pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
     if meta::annotation(pod, MIRROR).is_some() {
         // The node restriction has stricter rules for a node's own mirror pods.
-        let Some(what) = credentials_of(pod).filter(|_| admission.call.user.node().is_none()) else { return Ok(()) };
-        return Err(admission.forbidden(meta::name(pod), &format!("a mirror pod may not reference {what}")));
+        let Some(credentials) = credentials_of(pod).filter(|_| admission.call.user.node().is_none()) else {
+            return Ok(());
+        };
+        return Err(admission.forbidden(meta::name(pod), &format!("a mirror pod may not reference {credentials}")));
     }
+
     let name = meta::name(pod).to_string();
     let account_name = match meta::str_at(pod, &["spec", "serviceAccountName"]) {
         "" => "default".to_string(),
@@ -33,6 +37,7 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
     }
     pod["spec"]["serviceAccountName"] = json!(account_name);
     pod["spec"]["serviceAccount"] = json!(account_name);
+
     let namespace = admission.call.namespace().to_string();
     let Some(kind) = kinds::by_resource("", "v1", "serviceaccounts") else { return Ok(()) };
     let mut account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Local).await?;
@@ -45,6 +50,7 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
         );
         return Err(admission.forbidden(&name, &reason));
     };
+
     let account = account.decode();
     let flag_at = |object: &Value, path: &[&str]| meta::at(object, path).and_then(Value::as_bool);
     let automount = flag_at(pod, &["spec", "automountServiceAccountToken"])
@@ -53,9 +59,10 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
     if automount {
         mount_token(pod, &admission.chain.context.config.outside);
     }
-    let pull = meta::list_at(&account, &["imagePullSecrets"]);
-    if meta::list_at(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull.is_empty() {
-        pod["spec"]["imagePullSecrets"] = json!(pull);
+
+    let pull_secrets = meta::list_at(&account, &["imagePullSecrets"]);
+    if meta::list_at(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull_secrets.is_empty() {
+        pod["spec"]["imagePullSecrets"] = json!(pull_secrets);
     }
     Ok(())
 }
@@ -63,13 +70,14 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
 /// Adds the volume with token, CA and namespace, and mounts it where nothing is mounted yet.
 fn mount_token(pod: &mut Value, outside: &Environment) {
     let volumes = meta::list_at(pod, &["spec", "volumes"]).to_vec();
-    let own = volumes
+    let existing = volumes
         .iter()
         .map(|v| meta::str_at(v, &["name"]))
         .find(|n| n.starts_with("kube-api-access-"))
         .map(String::from);
-    let name = own.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(outside)));
-    let mut needed = false;
+    let name = existing.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(outside)));
+
+    let mut is_needed = false;
     for list in ["initContainers", "containers"] {
         let Some(containers) = pod["spec"].get_mut(list).and_then(Value::as_array_mut) else { continue };
         for container in containers {
@@ -77,13 +85,14 @@ fn mount_token(pod: &mut Value, outside: &Environment) {
             if mounts.iter().any(|m| meta::str_at(m, &["mountPath"]) == TOKEN_PATH) {
                 continue;
             }
-            needed = true;
+            is_needed = true;
             let mut mounts = mounts.to_vec();
             mounts.push(json!({"name": name, "readOnly": true, "mountPath": TOKEN_PATH}));
             container["volumeMounts"] = Value::Array(mounts);
         }
     }
-    if !needed || own.is_some() {
+
+    if !is_needed || existing.is_some() {
         return;
     }
     let mut volumes = volumes;
@@ -103,19 +112,21 @@ pub fn default_tolerations(pod: &mut Value) {
     if !pod["spec"].is_object() {
         return;
     }
+
     let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
     let given = tolerations.len();
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let covered = tolerations.iter().any(|t| {
-            let its_key = meta::str_at(t, &["key"]);
+            let tolerated_key = meta::str_at(t, &["key"]);
             let effect = meta::str_at(t, &["effect"]);
-            (its_key == key || its_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
+            (tolerated_key == key || tolerated_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
         });
         if !covered {
             tolerations
                 .push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}));
         }
     }
+
     if tolerations.len() > given {
         pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
@@ -126,6 +137,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
     if !pod["spec"].is_object() {
         return Ok(());
     }
+
     let class = meta::str_at(pod, &["spec", "priorityClassName"]).to_string();
     let of_class = |class: &Value| {
         let policy = match meta::str_at(class, &["preemptionPolicy"]) {
@@ -145,7 +157,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         "system-node-critical" => (2_000_001_000, "PreemptLowerPriority".to_string()),
         "system-cluster-critical" => (2_000_000_000, "PreemptLowerPriority".to_string()),
         name => {
-            let key = crate::storage::keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
+            let key = keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
             let Some(found) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
                 let reason = format!("no PriorityClass with name {name} was found");
                 return Err(admission.forbidden(meta::name(pod), &reason));
@@ -153,6 +165,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
             of_class(&found.decode())
         }
     };
+
     if let Some(given) = meta::i64_at(pod, &["spec", "priority"])
         && given != value
     {
@@ -163,6 +176,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         return Err(admission.forbidden(meta::name(pod), &reason));
     }
     pod["spec"]["priority"] = json!(value);
+
     if let Some(given) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
         && given != policy
     {

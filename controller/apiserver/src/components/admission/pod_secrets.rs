@@ -22,6 +22,7 @@ pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status>
     if !admission.call.kind.is("", "Pod") || !is_checked {
         return Ok(());
     }
+
     let account = meta::str_at(pod, &["spec", "serviceAccountName"]);
     let problem = if meta::annotation(pod, MIRROR).is_some() {
         mirror_problem(pod).map(String::from)
@@ -33,7 +34,8 @@ pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status>
         }
         found.and_then(|account| unlisted_secret(pod, &account.decode()))
     };
-    problem.map_or(Ok(()), |why| Err(admission.forbidden(meta::name(pod), &why)))
+
+    problem.map_or(Ok(()), |reason| Err(admission.forbidden(meta::name(pod), &reason)))
 }
 
 /// A mirror pod skips the service account's admission, so it may have no credentials.
@@ -57,6 +59,7 @@ fn unlisted_secret(pod: &Value, account: &Value) -> Option<String> {
     if !matches!(meta::annotation(account, ENFORCE), Some("1" | "t" | "T" | "true" | "TRUE" | "True")) {
         return None;
     }
+
     let mut uses: Vec<(&str, &str, &str)> = Vec::new();
     for volume in meta::list_at(pod, &["spec", "volumes"]) {
         uses.push(("volume with secret.secretName", meta::str_at(volume, &["secret", "secretName"]), "secrets"));
@@ -78,9 +81,12 @@ fn unlisted_secret(pod: &Value, account: &Value) -> Option<String> {
     for secret in meta::list_at(pod, &["spec", "imagePullSecrets"]) {
         uses.push(("imagePullSecrets with name", meta::str_at(secret, &["name"]), "imagePullSecrets"));
     }
+
     let listed: std::collections::HashSet<(&str, &str)> = ["secrets", "imagePullSecrets"]
         .into_iter()
-        .flat_map(|list| meta::list_at(account, &[list]).iter().map(move |one| (list, meta::str_at(one, &["name"]))))
+        .flat_map(|list| {
+            meta::list_at(account, &[list]).iter().map(move |entry| (list, meta::str_at(entry, &["name"])))
+        })
         .collect();
     let (place, name, _) =
         uses.into_iter().find(|(_, name, list)| !name.is_empty() && !listed.contains(&(*list, *name)))?;

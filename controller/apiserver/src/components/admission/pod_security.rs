@@ -17,6 +17,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     if admission.operation == Operation::Delete {
         return Ok(());
     }
+
     let sub = admission.call.info.subresource.as_str();
     let kind = admission.call.kind.clone();
     if kind.is("", "Namespace") && sub.is_empty() {
@@ -25,26 +26,31 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         }
         return Ok(());
     }
+
     let is_pod = kind.is("", "Pod");
-    if is_pod
-        && !(matches!(sub, "" | "ephemeralcontainers") && admission.old.is_none_or(|old| changes_code(old, object)))
-    {
+    let may_change_code =
+        || matches!(sub, "" | "ephemeralcontainers") && admission.old.is_none_or(|old| changes_code(old, object));
+    if is_pod && !may_change_code() {
         return Ok(());
     }
+
     let template = match kind.rules.pod_template() {
         _ if is_pod => Some(object),
         path => path.and_then(|path| meta::at(object, path)),
     };
     let Some(template) = template.filter(|_| is_pod || sub.is_empty()) else { return Ok(()) };
+
     let key = keys::object_of("", "namespaces", "", admission.call.namespace());
     let Some(namespace) = admission.chain.context.read_key(&key, Consistency::Local).await? else { return Ok(()) };
     let namespace = namespace.decode();
+
     let enforced = SecurityPolicy::of(&namespace, "enforce");
     let violations = enforced.violations(template);
     if is_pod && !violations.is_empty() {
         let reason = format!("violates {}", enforced.describe(&violations));
         return Err(admission.forbidden(meta::name(object), &reason));
     }
+
     let warned = SecurityPolicy::of(&namespace, "warn");
     let violations = warned.violations(template);
     if !violations.is_empty() {
@@ -76,8 +82,10 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
     if !policy.is_stricter_than(&SecurityPolicy::of(old, "enforce")) {
         return Ok(());
     }
+
     let name = meta::name(new).to_string();
     let pods = admission.chain.context.scan(&format!("{}{name}/", keys::prefix_of("", "pods"))).await?;
+
     // Pods with the same violations are reported together, under the first one's name.
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for kv in pods.kvs.iter().take(PODS_MAX) {
@@ -95,6 +103,7 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
     if groups.is_empty() {
         return Ok(());
     }
+
     admission
         .call
         .warn(format!("existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{policy}\""));

@@ -25,18 +25,19 @@ fn chargeable<'o>(call: &Call, new: &'o Value) -> Cow<'o, Value> {
 /// The quotas as they are after this write; `old` is None for a create.
 pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Value>) -> Result<Vec<Put>, Status> {
     let namespace = call.key_namespace();
-    let main = matches!(call.info.subresource.as_str(), "" | "resize");
+    let is_chargeable = matches!(call.info.subresource.as_str(), "" | "resize");
     // An update only matters for kinds whose usage can grow.
-    if namespace.is_empty() || !main || old.is_some() && !call.kind.rules.usage_grows() {
+    if namespace.is_empty() || !is_chargeable || old.is_some() && !call.kind.rules.usage_grows() {
         return Ok(Vec::new());
     }
+
     let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
     let new = &*chargeable(call, new);
     let mut puts = Vec::new();
     for kv in &found.kvs {
         let Ok(current) = skiff_json::from_slice::<Value>(&kv.value) else { continue };
         let charged = quota::charge(&current, &call.kind, new, old)
-            .map_err(|why| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &why.0))?;
+            .map_err(|error| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &error.0))?;
         if let Some(charged) = charged.filter(|_| !skiff_types::bug!("quota_not_charged")) {
             puts.push(Put {
                 key: String::from_utf8_lossy(&kv.key).into_owned(),
@@ -45,5 +46,6 @@ pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Va
             });
         }
     }
+
     Ok(puts)
 }

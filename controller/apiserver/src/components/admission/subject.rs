@@ -4,10 +4,12 @@ use super::authorizer::RbacAuthorizer;
 use super::chain::AdmissionChain;
 use super::operation::Operation;
 use super::request::Admission;
+use crate::components::call::Body;
 use crate::components::call::delete_options::{DeleteOptions, options_body};
 use crate::components::call::metadata;
 use crate::components::call::scale_form::{ScalePaths, scale_of, set};
 use crate::components::custom::convert;
+use crate::protocol::http::request::Query;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::Kind;
@@ -61,6 +63,7 @@ impl<'a> Subject<'a> {
             Operation::Update => (write_options("UpdateOptions", &call.query), call.dry_run()),
             Operation::Connect => (Value::Null, false),
         };
+
         let subject = Subject {
             chain: admission.chain,
             kind: call.kind.clone(),
@@ -79,6 +82,7 @@ impl<'a> Subject<'a> {
             }),
             namespace_object: OnceCell::new(),
         };
+
         let old = admission.old.map_or(Cow::Owned(Value::Null), |old| subject.endpoint_form(old));
         Ok(Some(Subject { old, ..subject }).filter(|subject| !subject.attributes().is_exempt()))
     }
@@ -182,7 +186,7 @@ impl<'a> Subject<'a> {
 }
 
 /// Builds CreateOptions or UpdateOptions from the query.
-fn write_options(kind: &str, query: &crate::protocol::http::request::Query) -> Value {
+fn write_options(kind: &str, query: &Query) -> Value {
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if query.has("dryRun") {
         options["dryRun"] = query.all("dryRun").collect();
@@ -196,7 +200,7 @@ fn write_options(kind: &str, query: &crate::protocol::http::request::Query) -> V
 }
 
 fn delete_options(options: &DeleteOptions) -> Value {
-    let crate::components::call::Body::Value(mut options) = options_body(options) else { return Value::Null };
+    let Body::Value(mut options) = options_body(options) else { return Value::Null };
     options["apiVersion"] = json!("meta.k8s.io/v1");
     options
 }

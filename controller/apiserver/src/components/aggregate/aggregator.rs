@@ -9,22 +9,28 @@ use std::sync::Arc;
 
 pub struct Aggregator {
     pub context: Arc<Context>,
-    pub(super) reach: Dialer,
+    pub(super) dialer: Dialer,
     pub services: ApiServices,
     /// Discovery and OpenAPI documents of the extension servers.
     pub(super) documents: Documents,
     /// The client certificate for extension servers.
     pub front_proxy: FrontProxy,
     /// Latest custom and external metric values for HPAs.
-    pub answers: RwLock<QueryResults>,
+    pub query_results: RwLock<QueryResults>,
 }
 
 impl Aggregator {
     /// Starts the watch of APIServices.
-    pub fn start(context: Arc<Context>, reach: Dialer) -> Aggregator {
+    pub fn start(context: Arc<Context>, dialer: Dialer) -> Aggregator {
         let services = ApiServices::default();
         context.spawn_cache("api-service-cache", &services, ApiServices::follow);
-        let (documents, front_proxy, answers) = Default::default();
-        Aggregator { context, reach, services, documents, front_proxy, answers }
+        Aggregator {
+            context,
+            dialer,
+            services,
+            documents: Default::default(),
+            front_proxy: Default::default(),
+            query_results: Default::default(),
+        }
     }
 }

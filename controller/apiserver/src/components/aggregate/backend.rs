@@ -37,7 +37,7 @@ fn system_roots() -> Result<String, String> {
 
 /// Connects with TLS, using the front proxy client certificate.
 pub async fn connect(aggregator: &Aggregator, service: &ApiService) -> Result<Connection, String> {
-    let behind = service.backend.as_ref().ok_or("the API group is served locally")?;
+    let backend = service.backend.as_ref().ok_or("the API group is served locally")?;
     let credentials =
         aggregator.front_proxy.credentials(&aggregator.context.store).await.map_err(|status| status.message)?;
     let config = match (service.skips_tls_verify, service.ca.as_str()) {
@@ -49,13 +49,14 @@ pub async fn connect(aggregator: &Aggregator, service: &ApiService) -> Result<Co
         }
     };
     let config = config.map_err(|error| format!("invalid caBundle in APIService {}: {error}", service.name))?;
-    let name = ServerName::try_from(host(behind)).map_err(|error| error.to_string())?;
-    let place = DialTarget::Service {
-        namespace: behind.namespace.clone(),
-        name: behind.name.clone(),
-        port: behind.port.to_string(),
+    let name = ServerName::try_from(host(backend)).map_err(|error| error.to_string())?;
+
+    let target = DialTarget::Service {
+        namespace: backend.namespace.clone(),
+        name: backend.name.clone(),
+        port: backend.port.to_string(),
     };
-    let connection = aggregator.reach.dial(&place).await.map_err(|status| status.message)?;
+    let connection = aggregator.dialer.dial(&target).await.map_err(|status| status.message)?;
     relay::secure(connection, config, name).await
 }
 
@@ -82,6 +83,7 @@ pub async fn send(
     accept: &'static str,
 ) -> Result<Bytes, String> {
     let url = || format!("https://{}{path}", service.backend.as_ref().map(host).unwrap_or_default());
+
     let exchange = async {
         let request = Request::builder().method(method).uri(path).body(Body::empty());
         let mut request = request.map_err(|error| error.to_string())?;
@@ -90,6 +92,7 @@ pub async fn send(
         let host = service.backend.as_ref().map(host).unwrap_or_default();
         headers.insert(HOST, HeaderValue::from_str(&host).map_err(|error| error.to_string())?);
         remote::write(headers, user)?;
+
         let response = relay::exchange(connect(aggregator, service).await?, request).await?;
         if response.status() != StatusCode::OK {
             return Err(format!("bad status from {}: {}", url(), response.status().as_u16()));
@@ -97,8 +100,9 @@ pub async fn send(
         let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
         Ok(body.map_err(|error| error.to_string())?.to_bytes())
     };
+
     match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
-        Ok(result) => result.map_err(|why| format!("failing or missing response from {}: {why}", url())),
+        Ok(result) => result.map_err(|reason| format!("failing or missing response from {}: {reason}", url())),
         Err(_) => Err(format!("timed out waiting for {}", url())),
     }
 }

@@ -40,7 +40,7 @@ pub async fn refresh_documents(aggregator: Arc<Aggregator>) -> TaskResult {
 /// All aggregated groups with their documents. A server that has just become available is queried on demand, once and
 /// with a short timeout.
 pub async fn aggregated_groups(aggregator: &Aggregator) -> Vec<AggregatedGroup> {
-    let one = |service: Arc<ApiService>| async move {
+    let discover = |service: Arc<ApiService>| async move {
         let document = match aggregator.documents.get(&service) {
             Some(document) => document,
             None if !service.is_available => None,
@@ -51,14 +51,14 @@ pub async fn aggregated_groups(aggregator: &Aggregator) -> Vec<AggregatedGroup> 
         };
         AggregatedGroup { service, document }
     };
-    join_all(aggregator.services.aggregated().into_iter().map(one)).await
+    join_all(aggregator.services.aggregated().into_iter().map(discover)).await
 }
 
 async fn load(aggregator: &Aggregator, service: Arc<ApiService>) -> (String, Option<Arc<GroupDocuments>>) {
     let document = match fetch_documents(aggregator, &service).await {
         Ok(document) => Some(Arc::new(document)),
-        Err(why) => {
-            tracing::debug!(service = service.name, "discovery failed: {why}");
+        Err(error) => {
+            tracing::debug!(service = service.name, "discovery failed: {error}");
             None
         }
     };

@@ -64,7 +64,7 @@ impl FrontProxy {
                 Ok(credentials) => trust.set_proxy_cas(&credentials.authority).map_err(|error| error.to_string()),
                 Err(status) => Err(status.message),
             };
-            if tasks::report(known.map_err(|why| format!("loading the front proxy CA: {why}"))).is_some() {
+            if tasks::report(known.map_err(|reason| format!("loading the front proxy CA: {reason}"))).is_some() {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -86,10 +86,11 @@ async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
                 let Record { certificate, key } = skiff_json::from_slice(&value)?;
                 return Ok(CertPair { certificate, key });
             }
-            Some(Err(why)) if !has_keys => return Err(why.into()),
-            Some(Err(why)) => tracing::warn!("{why}; generating a new front proxy CA"),
+            Some(Err(error)) if !has_keys => return Err(error.into()),
+            Some(Err(error)) => tracing::warn!("{error}; generating a new front proxy CA"),
             None => {}
         }
+
         let CertPair { certificate, key } = Ca::generate()?.pair().clone();
         let put = Op::put(FRONT_PROXY_KEY, skiff_json::to_vec(&Record { certificate, key })?);
         // If another server wins the race, the next iteration loads its CA.

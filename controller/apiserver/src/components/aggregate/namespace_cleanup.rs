@@ -31,7 +31,7 @@ pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace:
         }
         Ok::<_, String>(())
     });
-    let to_status = |why| Status::service_unavailable(format!("cannot delete namespace {namespace} yet: {why}"));
+    let to_status = |reason| Status::service_unavailable(format!("cannot delete namespace {namespace} yet: {reason}"));
     try_join_all(emptied).await.map(drop).map_err(to_status)
 }
 
@@ -60,10 +60,12 @@ async fn delete_all(
         let listed: Value = skiff_json::from_slice(&listed).map_err(|error| format!("{path}: {error}"))?;
         Ok::<_, String>(meta::list_at(&listed, &["items"]).iter().map(|item| meta::name(item).to_owned()).collect())
     };
+
     let names: Vec<String> = remaining().await?;
     if names.is_empty() {
         return Ok(());
     }
+
     match has_delete_collection {
         true => drop(send(Method::DELETE, path).await?),
         false => {
@@ -72,8 +74,9 @@ async fn delete_all(
             }
         }
     }
+
     match remaining().await?.first() {
         None => Ok(()),
-        Some(one) => Err(format!("{path}/{one} still exists")),
+        Some(name) => Err(format!("{path}/{name} still exists")),
     }
 }

@@ -47,16 +47,16 @@ pub async fn forward(
     }
     match exchange(aggregator, service, user, request).await {
         Ok(response) => response,
-        Err(why) => {
-            tracing::debug!(service = service.name, "failed to proxy request: {why}");
-            unavailable(&format!("error trying to reach service: {why}"))
+        Err(error) => {
+            tracing::debug!(service = service.name, "failed to proxy request: {error}");
+            unavailable(&format!("error trying to reach service: {error}"))
         }
     }
 }
 
 /// Upstream's aggregator responds in plain text.
-fn unavailable(why: &str) -> Response {
-    respond::response(503, "text/plain; charset=utf-8", format!("{why}\n"))
+fn unavailable(reason: &str) -> Response {
+    respond::response(503, "text/plain; charset=utf-8", format!("{reason}\n"))
 }
 
 async fn exchange(
@@ -71,9 +71,11 @@ async fn exchange(
     let host = service.backend.as_ref().map(host).unwrap_or_default();
     headers.insert(HOST, HeaderValue::from_str(&host).map_err(|error| error.to_string())?);
     remote::write(&mut headers, user)?;
+
     parts.headers = headers;
     parts.uri = parts.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     parts.version = http::Version::HTTP_11;
+
     let connection = backend::connect(aggregator, service).await?;
     let mut response = relay::exchange(connection, Request::from_parts(parts, body)).await?;
     let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;

@@ -105,8 +105,10 @@ impl ApiServices {
     }
 
     pub fn metrics(&self) -> String {
-        let series =
-            self.delegated().into_iter().map(|one| (labels(&[("name", &one.name)]), f64::from(!one.is_available)));
+        let series = self
+            .delegated()
+            .into_iter()
+            .map(|service| (labels(&[("name", &service.name)]), f64::from(!service.is_available)));
         family("aggregator_unavailable_apiservice", "1 if an APIService is unavailable", series) + &OUTAGES.render()
     }
 

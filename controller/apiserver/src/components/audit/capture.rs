@@ -30,10 +30,12 @@ impl CapturedBody {
         if self.level == Level::None {
             return;
         }
+
         let text = |key: &str| meta::str_at(object, &["metadata", key]).to_owned();
         self.metadata = json!({
             "namespace": text("namespace"), "name": text("name"), "uid": text("uid"), "resourceVersion": text("resourceVersion"),
         });
+
         if self.wants_objects() {
             let mut defaulted = object.clone();
             defaults::apply_defaults(kind, &mut defaulted);

@@ -61,6 +61,7 @@ fn write(mut lines: UnboundedReceiver<Line>, mut destination: Destination, lost:
             events += 1;
             next = if batch.len() < BATCH_BYTES { lines.try_recv().ok() } else { None };
         }
+
         let written = match &mut destination {
             Destination::Stdout => io::stdout().lock().write_all(&batch),
             Destination::File(log) => log.append(&batch),

@@ -75,34 +75,36 @@ pub struct AuditSettings {
 impl Policy {
     /// Validation errors beyond those of parsing.
     pub fn problems(&self) -> Vec<FieldError> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         if self.rules.is_empty() {
-            found.push(FieldError::required("rules", "an audit policy needs at least one rule"));
+            problems.push(FieldError::required("rules", "an audit policy needs at least one rule"));
         }
+
         for (index, rule) in self.rules.iter().enumerate() {
             let at = |field: &str| format!("rules[{index}].{field}");
             for (number, url) in rule.non_resource_urls.iter().enumerate().filter(|(_, url)| *url != "*") {
                 let at = format!("{}[{number}]", at("nonResourceURLs"));
                 if !url.starts_with('/') {
                     let detail = "non-resource URL rules must begin with a '/' character";
-                    found.push(FieldError::invalid(&at, url.as_str(), detail));
+                    problems.push(FieldError::invalid(&at, url.as_str(), detail));
                 }
                 if url.strip_suffix('*').unwrap_or(url).contains('*') {
                     let detail = "non-resource URL wildcards '*' must be the final character of the rule";
-                    found.push(FieldError::invalid(&at, url.as_str(), detail));
+                    problems.push(FieldError::invalid(&at, url.as_str(), detail));
                 }
             }
             if rule.resources.iter().any(|of| of.resources.is_empty() && !of.resource_names.is_empty()) {
                 let detail = "using resourceNames requires at least one resource";
-                found.push(FieldError::required(at("resources.resources"), detail));
+                problems.push(FieldError::required(at("resources.resources"), detail));
             }
             let is_of_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
             if is_of_resources && !rule.non_resource_urls.is_empty() {
                 let detail = "rules cannot apply to both regular resources and non-resource URLs";
-                found.push(FieldError::forbidden(at("nonResourceURLs"), detail));
+                problems.push(FieldError::forbidden(at("nonResourceURLs"), detail));
             }
         }
-        found
+
+        problems
     }
 
     pub fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> AuditSettings {
@@ -118,7 +120,7 @@ impl Policy {
 }
 
 fn matches_any(wanted: &[String], found: &str) -> bool {
-    wanted.is_empty() || wanted.iter().any(|one| one == found)
+    wanted.is_empty() || wanted.iter().any(|entry| entry == found)
 }
 
 impl Rule {

@@ -79,6 +79,7 @@ impl AuditRecord {
             request_received_timestamp: now,
             annotations: BTreeMap::new(),
         };
+
         let audit = audit.clone();
         let environment = environment.clone();
         AuditRecord {
@@ -172,10 +173,11 @@ impl AuditRecord {
         if body.len() > EVENT_BYTES_MAX {
             return self.annotate(TRUNCATED.into(), "true".into());
         }
+
         let omits = self.settings.omits_managed_fields;
-        let as_it_is = std::str::from_utf8(body).ok().filter(|_| !omits);
-        let as_it_is = as_it_is.and_then(|text| RawValue::from_string(text.trim_end().to_owned()).ok());
-        self.event.response_object = as_it_is.or_else(|| {
+        let verbatim = std::str::from_utf8(body).ok().filter(|_| !omits);
+        let verbatim = verbatim.and_then(|text| RawValue::from_string(text.trim_end().to_owned()).ok());
+        self.event.response_object = verbatim.or_else(|| {
             let mut object = match protobuf::decode(body) {
                 Err(protobuf::DecodeError::Magic) => {
                     skiff_json::from_slice(body).ok().or_else(|| Some(document::yaml(body).ok()?.value))
@@ -230,7 +232,8 @@ impl Drop for AuditRecord {
         if self.has_response {
             return self.emit(Stage::ResponseComplete);
         }
-        let ended = match std::thread::panicking() {
+
+        let (stage, status) = match std::thread::panicking() {
             true => (
                 Stage::Panic,
                 json!({"metadata": {}, "status": "Failure", "message": "APIServer panic'd", "reason": "InternalError", "code": 500}),
@@ -241,8 +244,8 @@ impl Drop for AuditRecord {
                 (Stage::ResponseComplete, status)
             }
         };
-        self.event.response_status = Some(ended.1);
-        self.emit(ended.0);
+        self.event.response_status = Some(status);
+        self.emit(stage);
     }
 }
 

@@ -45,16 +45,18 @@ impl Audit {
         if options.log.is_none() && options.webhook.is_none() {
             anyhow::bail!("the audit policy has no backend; set --audit-log-path or --audit-webhook-config-file");
         }
+
         let log = options.log.as_ref().map(|path| {
             let (queue, lines) = queue("log");
             log::start(path, options.rotation, lines, queue.lost().clone()).map(|()| queue)
         });
-        let hook = options.webhook.as_ref().map(|path| {
+        let webhook = options.webhook.as_ref().map(|path| {
             let (queue, lines) = queue("webhook");
             let endpoint = ReloadingEndpoint::load(path)?;
             anyhow::Ok((Delivery { endpoint, lines, lost: queue.lost().clone() }, queue))
         });
-        let (delivery, hook) = hook.transpose()?.unzip();
+
+        let (delivery, hook) = webhook.transpose()?.unzip();
         let sink = Sink { policy, log: log.transpose()?, hook, events: AtomicU64::new(0) };
         Ok((Audit(Arc::new(sink)), delivery))
     }
@@ -74,12 +76,15 @@ impl Audit {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let mut text = skiff_json::to_vec(event).unwrap_or_default();
         if text.len() > EVENT_BYTES_MAX {
-            (event.request_object, event.response_object) = (None, None);
+            event.request_object = None;
+            event.response_object = None;
             event.annotations.insert(TRUNCATED.into(), "true".into());
             text = skiff_json::to_vec(event).unwrap_or_default();
         }
         let text = Bytes::from(text);
-        [&self.0.log, &self.0.hook].into_iter().flatten().for_each(|queue| queue.put(text.clone()));
+        for queue in [&self.0.log, &self.0.hook].into_iter().flatten() {
+            queue.put(text.clone());
+        }
     }
 
     /// Audit metrics with upstream's names, in the Prometheus text format.

@@ -32,6 +32,7 @@ impl Delivery {
             let batch = gather(&mut self.lines, first).await;
             let body = list(&batch).into();
             let request = WebhookRequest { body, timeout_seconds: SECONDS_MAX, response_bytes_max: 1 << 20 };
+
             let mut delays = RETRY_DELAYS.iter();
             while let Err(error) = dialer.post(&self.endpoint.now(), &request).await {
                 // Client errors are permanent, so they are not retried.
@@ -39,8 +40,8 @@ impl Delivery {
                 match delays.next().filter(|_| is_retryable) {
                     Some(delay) => tokio::time::sleep(*delay).await,
                     None => {
-                        self.lost.add(batch.len() as u64, &error.why);
-                        tasks::report_item_error(&format_args!("sending audit events: {}", error.why));
+                        self.lost.add(batch.len() as u64, &error.reason);
+                        tasks::report_item_error(&format_args!("sending audit events: {}", error.reason));
                         break;
                     }
                 }

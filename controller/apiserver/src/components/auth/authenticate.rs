@@ -23,7 +23,7 @@ use subtle::ConstantTimeEq as _;
 /// The sources of identity besides client certificates and the cluster's own tokens.
 pub struct Authenticator {
     context: Arc<Context>,
-    reach: Dialer,
+    dialer: Dialer,
     token_file: TokenFile,
     issuers: Issuers,
     token_webhook: Option<TokenWebhook>,
@@ -33,7 +33,7 @@ impl Authenticator {
     /// Loads the configuration and starts fetching the keys of OIDC issuers.
     pub fn start(
         context: Arc<Context>,
-        reach: Dialer,
+        dialer: Dialer,
         options: &AuthenticationOptions,
     ) -> anyhow::Result<Authenticator> {
         let config = &context.config;
@@ -42,7 +42,7 @@ impl Authenticator {
         let token_webhook = TokenWebhook::load(options)?;
         let issuers = Issuers::default();
         issuers.activate(config, options, trusted, &context.tasks().with(()));
-        Ok(Authenticator { context, reach, token_file, issuers, token_webhook })
+        Ok(Authenticator { context, dialer, token_file, issuers, token_webhook })
     }
 }
 
@@ -63,12 +63,13 @@ pub async fn authenticate(
     if let Some(user) = certificate {
         return Ok(user.clone());
     }
+
     match bearer(headers) {
         Some(token) => {
             let (user, audiences) = user_of_token(auth, &token).await?.ok_or_else(Status::unauthorized)?;
             // Reject a token for another audience, even if its signature is valid.
-            let ours = default_audiences(auth);
-            match audiences.iter().any(|audience| ours.contains(audience)) {
+            let server_audiences = default_audiences(auth);
+            match audiences.iter().any(|audience| server_audiences.contains(audience)) {
                 true => Ok(user),
                 false => Err(Status::unauthorized()),
             }
@@ -97,20 +98,22 @@ pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(
     if auth.context.config.tokens.is_own_issuer(token) {
         return account_of_token(auth, token).await;
     }
-    let ours = default_audiences(auth);
+
+    let server_audiences = default_audiences(auth);
     if let Some(user) = bootstrap_user(auth, token).await? {
-        return Ok(Some((user, ours)));
+        return Ok(Some((user, server_audiences)));
     }
     match auth.issuers.user(token, auth.context.now().as_second()).await {
-        Some(Ok(user)) => return Ok(Some((user, ours))),
-        Some(Err(why)) => {
-            tracing::debug!(%why, "rejected a token from a trusted issuer");
+        Some(Ok(user)) => return Ok(Some((user, server_audiences))),
+        Some(Err(error)) => {
+            tracing::debug!(why = %error, "rejected a token from a trusted issuer");
             return Ok(None);
         }
         None => {}
     }
+
     match &auth.token_webhook {
-        Some(webhook) => Ok(webhook.user(&auth.reach, token, &ours).await),
+        Some(webhook) => Ok(webhook.user(&auth.dialer, token, &server_audiences).await),
         None => Ok(None),
     }
 }
@@ -175,7 +178,7 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
     extra("node-uid", private(&["node", "uid"]));
     let audiences = match claims.get("aud") {
         Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).map(String::from).collect(),
-        Some(Value::String(one)) => vec![one.clone()],
+        Some(Value::String(audience)) => vec![audience.clone()],
         _ => default_audiences(auth),
     };
     Ok(Some((user, audiences)))
@@ -200,12 +203,13 @@ fn is_past_deletion(object: &Value, now: Timestamp) -> bool {
 /// Bootstrap tokens of the form `abcdef.0123456789abcdef`, stored in `kube-system` Secrets until they expire.
 async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<UserInfo>, Status> {
     let Some((id, secret)) = token.split_once('.') else { return Ok(None) };
-    let fits = |text: &str, len: usize| {
+    let is_well_formed = |text: &str, len: usize| {
         text.len() == len && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
     };
-    if !fits(id, 6) || !fits(secret, 16) {
+    if !is_well_formed(id, 6) || !is_well_formed(secret, 16) {
         return Ok(None);
     }
+
     let key = keys::object_of("", "secrets", "kube-system", &format!("bootstrap-token-{id}"));
     let Some(found) = auth.context.read_key(&key, Consistency::Linearizable).await? else { return Ok(None) };
     let object = found.decode();
@@ -214,6 +218,7 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
         let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()
     };
+
     let expired = is_expired(&object, auth.context.now());
     let usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
         && data("token-id") == id
@@ -224,10 +229,12 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
     if !usable {
         return Ok(None);
     }
+
     let mut user = UserInfo::new(format!("system:bootstrap:{id}"), ["system:bootstrappers"]);
-    let more = data("auth-extra-groups");
-    user.groups
-        .extend(more.split(',').map(str::trim).filter(|g| g.starts_with("system:bootstrappers:")).map(String::from));
+    let extra_groups = data("auth-extra-groups");
+    user.groups.extend(
+        extra_groups.split(',').map(str::trim).filter(|g| g.starts_with("system:bootstrappers:")).map(String::from),
+    );
     user.groups.push(AUTHENTICATED.into());
     Ok(Some(user))
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The configured authorizers, with the caches that the RBAC and node authorizers decide from.
 pub struct AuthorizerChain {
     context: Arc<Context>,
-    reach: Dialer,
+    dialer: Dialer,
     pub authorizers: Authorizers,
     pub policy: PolicyCache,
     pub pods: PodGraphCache,
@@ -28,13 +28,17 @@ pub struct AuthorizerChain {
 
 impl AuthorizerChain {
     /// Loads the configuration and starts the watches that fill the caches.
-    pub fn start(context: Arc<Context>, reach: Dialer, options: &AuthorizerOptions) -> anyhow::Result<AuthorizerChain> {
+    pub fn start(
+        context: Arc<Context>,
+        dialer: Dialer,
+        options: &AuthorizerOptions,
+    ) -> anyhow::Result<AuthorizerChain> {
         let authorizers = Authorizers::load(options, &context.tasks().with(()))?;
         let policy = PolicyCache::default();
         let pods = PodGraphCache::default();
         context.spawn_cache("rbac-cache", &policy, PolicyCache::follow);
         context.spawn_cache("node-authorizer-cache", &pods, PodGraphCache::follow);
-        Ok(AuthorizerChain { context, reach, authorizers, policy, pods, last_modes: LastModes::default() })
+        Ok(AuthorizerChain { context, dialer, authorizers, policy, pods, last_modes: LastModes::default() })
     }
 }
 
@@ -62,6 +66,7 @@ pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attri
     if user.is_in(MASTERS) {
         return Ok(Decision::Allow(String::new()));
     }
+
     let mut reasons = Vec::new();
     for authorizer in chain.authorizers.now().iter() {
         let decision = match (authorizer, user.node()) {
@@ -73,13 +78,15 @@ pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attri
                 }
             }
             (Authorizer::Rbac, _) => decide_rbac(chain, user, attributes).await?,
-            (Authorizer::Webhook(webhook), _) => webhook.decide(&chain.reach, user, attributes).await,
+            (Authorizer::Webhook(webhook), _) => webhook.decide(&chain.dialer, user, attributes).await,
         };
         match decision {
-            Decision::NoOpinion(reason) => reasons.extend(Some(reason).filter(|reason| !reason.is_empty())),
+            Decision::NoOpinion(reason) if reason.is_empty() => {}
+            Decision::NoOpinion(reason) => reasons.push(reason),
             decided => return Ok(decided),
         }
     }
+
     Ok(Decision::NoOpinion(reasons.join(", ")))
 }
 

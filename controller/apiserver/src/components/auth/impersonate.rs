@@ -63,6 +63,7 @@ pub async fn impersonate(
              impersonating a user name"
         )));
     }
+
     let mut first_error = None;
     for mode in chain.last_modes.order(&user.name).into_iter().filter(|mode| mode.applies_to(user, &target)) {
         match allow(chain, user, mode.requirements(&target, request)).await {
@@ -70,9 +71,12 @@ pub async fn impersonate(
                 chain.last_modes.record(&user.name, mode);
                 return Ok(Some(Impersonation { user: mode.user(target), constraint: mode.constraint() }));
             }
-            Err(status) => drop(first_error.get_or_insert(status)),
+            Err(status) => {
+                first_error.get_or_insert(status);
+            }
         }
     }
+
     Err(first_error.unwrap_or_else(|| Status::internal_error("no impersonation mode applies to this request")))
 }
 
@@ -81,7 +85,9 @@ async fn allow(chain: &AuthorizerChain, user: &UserInfo, requirements: Vec<Requi
     for requirement in requirements {
         match requirement {
             Requirement::Permission(right) => authorize::require(chain, user, &right).await?,
-            Requirement::Forbidden(what, why) => authorize::enforce(Decision::Deny(why), user, &what)?,
+            Requirement::Forbidden(attributes, reason) => {
+                authorize::enforce(Decision::Deny(reason), user, &attributes)?
+            }
         }
     }
     Ok(())

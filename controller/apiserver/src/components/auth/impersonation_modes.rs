@@ -113,11 +113,14 @@ impl Mode {
         if !target.uid.is_empty() {
             requirements.push(Requirement::Permission(self.permission(GROUP, "uids", "", &target.uid)));
         }
+
         let group = |name: &str| self.permission(self.group(), "groups", "", name);
-        requirements.extend(self.forbidden_group(target).map(|(name, why)| Requirement::Forbidden(group(name), why)));
+        requirements
+            .extend(self.forbidden_group(target).map(|(name, reason)| Requirement::Forbidden(group(name), reason)));
         requirements.extend(target.groups.iter().map(|name| Requirement::Permission(group(name))));
+
         let extra = |key: &str, value: &str| self.permission(GROUP, "userextras", key, value);
-        requirements.extend(self.forbidden_extra(target).map(|why| Requirement::Forbidden(extra("", ""), why)));
+        requirements.extend(self.forbidden_extra(target).map(|reason| Requirement::Forbidden(extra("", ""), reason)));
         for (key, values) in &target.extra {
             requirements.extend(values.iter().map(|value| Requirement::Permission(extra(key, value))));
         }
@@ -158,13 +161,13 @@ impl Mode {
     fn forbidden_group(self, target: &ImpersonationTarget) -> Option<(&str, String)> {
         let is_forbidden = |name: &&String| name.is_empty() || *name == MASTERS;
         let found = target.groups.iter().find(is_forbidden).filter(|_| self != Mode::Unconstrained)?;
-        let what = if found.is_empty() { "the empty string group" } else { "the system:masters group" };
-        Some((found, format!("impersonating {what} is not allowed")))
+        let description = if found.is_empty() { "the empty string group" } else { "the system:masters group" };
+        Some((found, format!("impersonating {description} is not allowed")))
     }
 
     /// The reason why a constrained mode forbids the extra fields, if any.
     fn forbidden_extra(self, target: &ImpersonationTarget) -> Option<String> {
-        let wrong = |(key, values): (&String, &Vec<String>)| {
+        let problem_of = |(key, values): (&String, &Vec<String>)| {
             let problems = names::domain_prefixed_path(key);
             match () {
                 () if key.is_empty() => Some("the empty string key in extra is not allowed".to_owned()),
@@ -180,7 +183,8 @@ impl Mode {
                 () => None,
             }
         };
-        let found = target.extra.iter().find_map(wrong).filter(|_| self != Mode::Unconstrained)?;
+
+        let found = target.extra.iter().find_map(problem_of).filter(|_| self != Mode::Unconstrained)?;
         Some(format!("impersonating {found}"))
     }
 

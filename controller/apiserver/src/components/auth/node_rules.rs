@@ -80,14 +80,16 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
     if attributes.path.is_some() {
         return allow_if(false);
     }
+
     let verb = attributes.verb.as_str();
     let sub = attributes.subresource.as_str();
-    let read = matches!(verb, "get" | "list" | "watch");
-    let write = matches!(verb, "update" | "patch");
+    let is_read = matches!(verb, "get" | "list" | "watch");
+    let is_write = matches!(verb, "update" | "patch");
+
     match (attributes.group.as_str(), attributes.resource.as_str(), sub) {
-        ("", "secrets", _) => read_only(read, attributes, "secrets"),
-        ("", "configmaps", _) => read_only(read, attributes, "configmaps"),
-        ("", "persistentvolumeclaims", "status") if write => Rule::IfUsed("persistentvolumeclaims"),
+        ("", "secrets", _) => read_only(is_read, attributes, "secrets"),
+        ("", "configmaps", _) => read_only(is_read, attributes, "configmaps"),
+        ("", "persistentvolumeclaims", "status") if is_write => Rule::IfUsed("persistentvolumeclaims"),
         ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
         ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
         ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
@@ -103,9 +105,9 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
         ("coordination.k8s.io", "leases", _) => lease(node, attributes),
         ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
         ("storage.k8s.io", "csinodes", "") => csi_node(node, attributes),
-        ("", "nodes", "") if read => own_node(node, &attributes.name),
-        ("", "nodes", "") => allow_if(verb == "create" || write),
-        ("", "nodes" | "pods", "status") => allow_if(write),
+        ("", "nodes", "") if is_read => own_node(node, &attributes.name),
+        ("", "nodes", "") => allow_if(verb == "create" || is_write),
+        ("", "nodes" | "pods", "status") => allow_if(is_write),
         ("", "pods", "") => match verb {
             "get" => Rule::IfUsed("pods"),
             "list" | "watch" => match attributes.fields.required("spec.nodeName") == Some(node) {
@@ -115,15 +117,15 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
             _ => allow_if(matches!(verb, "create" | "delete")),
         },
         ("", "pods", "eviction") => allow_if(verb == "create"),
-        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(read),
+        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
         ("", "endpoints", "") => allow_if(verb == "get"),
-        ("node.k8s.io", "runtimeclasses", "") | ("storage.k8s.io", "csidrivers", "") => allow_if(read),
-        ("" | "events.k8s.io", "events", "") => allow_if(verb == "create" || write),
+        ("node.k8s.io", "runtimeclasses", "") | ("storage.k8s.io", "csidrivers", "") => allow_if(is_read),
+        ("" | "events.k8s.io", "events", "") => allow_if(verb == "create" || is_write),
         ("authentication.k8s.io", "tokenreviews", "")
         | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
             allow_if(verb == "create")
         }
-        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(read || verb == "create"),
+        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(is_read || verb == "create"),
         _ => allow_if(false),
     }
 }

@@ -52,7 +52,7 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
         let Some(name) = source["driver"].as_str() else { continue };
         let driver = read(context, "storage.k8s.io", "csidrivers", "", name).await?;
         let requests = meta::list_at(&driver, &["spec", "tokenRequests"]);
-        all.extend(requests.iter().map(|one| meta::str_at(one, &["audience"]).to_owned()));
+        all.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
     }
     Ok(all)
 }

@@ -78,17 +78,21 @@ impl Index for PodGraph {
         if self.pods.get(key).zip(pod.as_ref()).is_some_and(|(bound, pod)| bound.is_same(pod)) {
             return;
         }
+
         let node = pod.as_ref().map(|pod| meta::str_at(pod, &["spec", "nodeName"]).to_string()).unwrap_or_default();
         self.forget(key);
-        let (Some(pod), Some((namespace, _))) = (pod, key.split_once('/')) else { return };
+        let Some(pod) = pod else { return };
+        let Some((namespace, _)) = key.split_once('/') else { return };
         if node.is_empty() {
             return;
         }
+
         let uses: Box<[Object]> = used_by(namespace, &pod).into();
         let used = self.nodes.entry(node.clone()).or_default();
         for object in &uses {
             *used.entry(object.clone()).or_default() += 1;
         }
+
         let uid = meta::uid(&pod).to_owned();
         let generation = meta::generation(&pod);
         self.pods.insert(key.to_string(), BoundPod { node, uid, generation, uses });

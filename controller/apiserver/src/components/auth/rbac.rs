@@ -120,20 +120,21 @@ impl Rule {
         for verb in &self.verbs {
             for group in &self.api_groups {
                 for resource in &self.resources {
-                    let one = Rule {
+                    let atom = Rule {
                         verbs: vec![verb.clone()],
                         api_groups: vec![group.clone()],
                         resources: vec![resource.clone()],
                         ..Default::default()
                     };
                     if self.resource_names.is_empty() {
-                        out.push(one);
+                        out.push(atom);
                     } else {
-                        let named = |name: &String| Rule { resource_names: vec![name.clone()], ..one.clone() };
+                        let named = |name: &String| Rule { resource_names: vec![name.clone()], ..atom.clone() };
                         out.extend(self.resource_names.iter().map(named));
                     }
                 }
             }
+
             for url in &self.non_resource_urls {
                 out.push(Rule {
                     verbs: vec![verb.clone()],
@@ -142,6 +143,7 @@ impl Rule {
                 });
             }
         }
+
         out
     }
 
@@ -151,18 +153,19 @@ impl Rule {
         lists.into_iter().flatten().map(|word| word.len() + 3).sum::<usize>() + 64
     }
 
-    fn covers_one(&self, one: &Rule) -> bool {
+    fn covers_one(&self, atom: &Rule) -> bool {
         let all = |have: &[String], want: &[String]| want.iter().all(|w| has(have, w));
         let resource = |want: &String| match want.split_once('/') {
             Some((res, sub)) => has_resource(&self.resources, res, sub),
             None => has_resource(&self.resources, want, ""),
         };
-        all(&self.verbs, &one.verbs)
-            && all(&self.api_groups, &one.api_groups)
-            && one.resources.iter().all(resource)
-            && one.non_resource_urls.iter().all(|u| has_path(&self.non_resource_urls, u))
+        all(&self.verbs, &atom.verbs)
+            && all(&self.api_groups, &atom.api_groups)
+            && atom.resources.iter().all(resource)
+            && atom.non_resource_urls.iter().all(|u| has_path(&self.non_resource_urls, u))
             && (self.resource_names.is_empty()
-                || !one.resource_names.is_empty() && one.resource_names.iter().all(|n| self.resource_names.contains(n)))
+                || !atom.resource_names.is_empty()
+                    && atom.resource_names.iter().all(|n| self.resource_names.contains(n)))
     }
 
     /// `{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}`
@@ -197,7 +200,7 @@ pub fn uncovered(owned: &[Rule], requested: &[Rule]) -> Result<Vec<Rule>, TooMan
         return Err(TooManyPermissions);
     }
     let parts = open.into_iter().flat_map(Rule::break_down);
-    let missing: Vec<Rule> = parts.filter(|one| !owned.iter().any(|o| o.covers_one(one))).collect();
+    let missing: Vec<Rule> = parts.filter(|atom| !owned.iter().any(|o| o.covers_one(atom))).collect();
     Ok(compact(missing))
 }
 
@@ -357,6 +360,7 @@ impl Policy {
                     problems.push(format!("{kind}.rbac.authorization.k8s.io {:?} not found", binding.role.name));
                     continue;
                 };
+
                 let reason = || {
                     let (kind, name) = match ns.as_str() {
                         "" => ("ClusterRoleBinding", binding.name.clone()),
@@ -374,6 +378,7 @@ impl Policy {
                 }
             }
         }
+
         problems
     }
 
@@ -421,7 +426,7 @@ impl Policy {
 
 fn join_problems(problems: &[String]) -> String {
     match problems {
-        [one] => one.clone(),
+        [only] => only.clone(),
         many => format!("[{}]", many.join(", ")),
     }
 }

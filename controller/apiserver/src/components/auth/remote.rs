@@ -28,7 +28,7 @@ fn escaped(key: &str) -> String {
 /// identity.
 pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     let mut add = |name: &str, value: &str| {
-        let invalid = |what: &dyn std::fmt::Display| format!("cannot send {value:?} in header {name}: {what}");
+        let invalid = |cause: &dyn std::fmt::Display| format!("cannot send {value:?} in header {name}: {cause}");
         let key = HeaderName::from_bytes(name.as_bytes()).map_err(|error| invalid(&error))?;
         headers.append(key, HeaderValue::from_bytes(value.as_bytes()).map_err(|error| invalid(&error))?);
         Ok::<_, String>(())

@@ -24,6 +24,7 @@ impl TokenFile {
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }
+
             let fields = split_csv(line);
             let [token, name, uid, rest @ ..] = fields.as_slice() else {
                 bail!("line {}: token, user and uid are needed, {} fields found", index + 1, fields.len());
@@ -31,6 +32,7 @@ impl TokenFile {
             if token.is_empty() || name.is_empty() {
                 bail!("line {}: token and user must not be empty", index + 1);
             }
+
             let mut user = UserInfo::new(name.clone(), []);
             user.uid = uid.clone();
             let groups = rest.first().map(String::as_str).unwrap_or_default();
@@ -38,6 +40,7 @@ impl TokenFile {
             user.groups.push(AUTHENTICATED.into());
             users.insert(token.clone(), user);
         }
+
         Ok(TokenFile { users })
     }
 

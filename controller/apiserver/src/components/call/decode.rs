@@ -92,21 +92,24 @@ pub fn successor(call: &mut Call, kind: &Kind, old: &Value) -> Result<Value, Sta
     };
     let in_process = matches!(call.body, Body::Value(_));
     let mut value = document.value;
+
     // Before defaulting multiplies it. The other limits are checked in admission, which knows the old object.
     if [Size::at_most, Size::of].iter().all(|measure| measure(&value).list_objects > size::LIST_OBJECTS_MAX) {
         return Err(size::TooLarge::ListObjects.into());
     }
     check_type(&mut value, kind, &call.kinds, &call.body, in_process)?;
+
     let is_yaml = matches!(&call.body, Body::Raw { media, .. } if media == "application/yaml");
     let mut problems = document.duplicates;
     let duplicates = if is_yaml { problems.len() } else { 0 };
     clean(&mut value, kind, old, &mut problems)
-        .map_err(|why| Status::bad_request(format!("{} {why}", cannot_be_handled(kind))))?;
+        .map_err(|error| Status::bad_request(format!("{} {error}", cannot_be_handled(kind))))?;
     match &call.body {
         _ if !kind.is_builtin() => problems[duplicates..].sort(),
         Body::Raw { bytes, .. } if !is_yaml => problems = document::sort(bytes, problems),
         _ => {}
     }
+
     report_problems(call, &problems, |all| {
         let all = match duplicates {
             0 => all,
@@ -117,6 +120,7 @@ pub fn successor(call: &mut Call, kind: &Kind, old: &Value) -> Result<Value, Sta
         };
         Status::bad_request(format!("{} strict decoding error: {all}", cannot_be_handled(kind)))
     })?;
+
     call.audit_body.object(kind, &value);
     Ok(value)
 }
@@ -156,7 +160,9 @@ pub fn report_problems(call: &mut Call, problems: &[String], reject: impl Fn(Str
         FieldValidation::Ignore => Ok(()),
         FieldValidation::Strict => Err(reject(problems.join(", "))),
         FieldValidation::Warn => {
-            problems.iter().for_each(|p| call.warn(p.clone()));
+            for problem in problems {
+                call.warn(problem.clone());
+            }
             Ok(())
         }
     }
@@ -175,10 +181,12 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
             skiff_json_type(value)
         )));
     };
+
     if in_process {
         map.entry("kind").or_insert_with(|| kind.kind.clone().into());
         map.entry("apiVersion").or_insert_with(|| kind.api_version().into());
     }
+
     let found = |key: &str| map.get(key).and_then(Value::as_str).unwrap_or_default().to_string();
     let found_kind = found("kind");
     let found_version = found("apiVersion");
@@ -192,6 +200,7 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
         map.insert("apiVersion".into(), kind.api_version().into());
         return Ok(());
     }
+
     if found_kind.is_empty() {
         let text = text();
         return Err(Status::bad_request(format!(

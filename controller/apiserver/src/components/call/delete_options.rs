@@ -43,6 +43,7 @@ impl DeleteOptions {
             options.check(&query.all("dryRun").collect::<Vec<_>>())?;
             return Ok(options);
         };
+
         let version = meta::api_version(&body);
         let kind = meta::kind(&body);
         if !kind.is_empty() && kind != "DeleteOptions" {
@@ -51,9 +52,10 @@ impl DeleteOptions {
                  \"pkg/apis/meta/internalversion/scheme/register.go:27\""
             )));
         }
+
         // A precondition of the wrong type must not be ignored.
-        if let Some(why) = Schema::by_name(OPTIONS_TYPE).and_then(|schema| schema.type_error(&body)) {
-            return Err(Status::bad_request(why));
+        if let Some(reason) = Schema::by_name(OPTIONS_TYPE).and_then(|schema| schema.type_error(&body)) {
+            return Err(Status::bad_request(reason));
         }
         Self::of_body(call, &body)
     }

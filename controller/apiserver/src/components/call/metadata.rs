@@ -56,6 +56,7 @@ pub fn preserve_system_fields(new: &mut Value, old: &Value) {
             None => meta::unset(new, key),
         }
     }
+
     // A conflicting uid or grace period from the client is left in place, so that validation rejects it.
     for (key, always) in [("deletionTimestamp", true), ("uid", false), ("deletionGracePeriodSeconds", false)] {
         let sent = meta::at(new, &["metadata", key]).is_some_and(|v| !v.is_null() && v != "");
@@ -63,6 +64,7 @@ pub fn preserve_system_fields(new: &mut Value, old: &Value) {
             meta::set(new, key, value.clone());
         }
     }
+
     meta::set(new, "name", meta::name(old));
     match meta::namespace(old) {
         "" => meta::unset(new, "namespace"),
@@ -104,15 +106,16 @@ pub fn track_managed_fields(
     subresource: &str,
     now: Timestamp,
 ) {
-    let dropped = match (subresource, old) {
+    let status = match (subresource, old) {
         ("", None) if kind.has_status() => new.as_object_mut().and_then(|m| m.shift_remove("status")),
         _ => None,
     };
+
     apply::track_update(kind, old, new, manager, operation, subresource, now);
     if subresource == "scale" {
         normalize_scale_entry(kind, new, manager);
     }
-    if let (Some(status), Some(map)) = (dropped, new.as_object_mut()) {
+    if let (Some(status), Some(map)) = (status, new.as_object_mut()) {
         map.insert("status".into(), status);
     }
 }
@@ -124,6 +127,7 @@ fn normalize_scale_entry(kind: &Kind, object: &mut Value, manager: &str) {
     let is_zero = meta::i64_at(object, &path) == Some(0);
     let fields = object.get_mut("metadata").and_then(|m| m.get_mut("managedFields")).and_then(Value::as_array_mut);
     let Some(fields) = fields else { return };
+
     if is_zero {
         fields.retain(|e| meta::str_at(e, &["subresource"]) != "scale" || meta::str_at(e, &["manager"]) != manager);
     }
@@ -135,9 +139,10 @@ fn normalize_scale_entry(kind: &Kind, object: &mut Value, manager: &str) {
             entry.shift_remove("time");
         }
     }
+
     // Stored order: Apply entries first, then by time.
-    let place = |e: &Value| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string());
-    fields.sort_by_key(place);
+    let rank = |e: &Value| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string());
+    fields.sort_by_key(rank);
 }
 
 /// Removes duplicate owner references and warns the client.
@@ -147,13 +152,13 @@ pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
         return;
     }
     let mut seen = HashSet::new();
-    let kept: Vec<Value> = owners.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
-    if kept.len() < owners.len() {
+    let unique: Vec<Value> = owners.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
+    if unique.len() < owners.len() {
         call.warn(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
              reject such requests as early as 1.24; please fix your requests",
         );
-        meta::set(object, "ownerReferences", kept);
+        meta::set(object, "ownerReferences", unique);
     }
 }
 

@@ -88,7 +88,9 @@ impl Call {
     pub fn add_write_warnings(&mut self, new: &Value, old: Option<&Value>) {
         let mut found = warnings::no_effect_warnings(&self.kind, &self.info.subresource, new);
         found.extend(warnings::of(&self.kind, new, old));
-        found.into_iter().for_each(|text| self.warn(text));
+        for text in found {
+            self.warn(text);
+        }
     }
 
     /// The kind that the endpoint accepts and returns. For a subresource it may differ from the object's kind.

@@ -18,18 +18,21 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
             errors.push(FieldError::forbidden("force", "may not be specified for non-apply patch"));
         }
     }
+
     if manager.chars().count() > 128 {
         errors.push(FieldError::too_long("fieldManager", 128));
     }
-    if let Some((index, odd)) = manager.char_indices().find(|(_, c)| c.is_control()) {
-        let detail = format!("invalid character {} (at position {index})", go_rune(odd));
+    if let Some((index, control)) = manager.char_indices().find(|(_, c)| c.is_control()) {
+        let detail = format!("invalid character {} (at position {index})", go_rune(control));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
+
     errors.extend(dry_run_errors(&call.query.all("dryRun").collect::<Vec<_>>()));
     let validation = call.query.text("fieldValidation");
     if !matches!(validation, "" | "Ignore" | "Warn" | "Strict") {
         errors.push(FieldError::not_supported("fieldValidation", validation, &["", "Ignore", "Strict", "Warn"]));
     }
+
     fail_on_errors(options, &errors)
 }
 

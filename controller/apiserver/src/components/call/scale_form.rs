@@ -49,11 +49,13 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
             metadata[key] = value.clone();
         }
     }
+
     let count = |path: &[String]| at(object, path).and_then(Value::as_i64).unwrap_or(0);
     let mut spec = json!({});
     if count(&paths.replicas) != 0 {
         spec["replicas"] = json!(count(&paths.replicas));
     }
+
     let mut status = json!({"replicas": count(&paths.status_replicas)});
     let selector = match at(object, &paths.selector) {
         Some(Value::String(text)) => text.clone(),
@@ -62,6 +64,7 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
     if !selector.is_empty() {
         status["selector"] = json!(selector);
     }
+
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": spec, "status": status})
 }
 
@@ -74,6 +77,7 @@ fn selector_text(selector: &Value) -> String {
     for (key, value) in labels.into_iter().flatten() {
         parts.push((key.clone(), format!("{key}={}", value.as_str().unwrap_or_default())));
     }
+
     for expression in meta::list_at(selector, &["matchExpressions"]) {
         let key = meta::str_at(expression, &["key"]);
         let mut values: Vec<&str> = meta::list_at(expression, &["values"]).iter().filter_map(Value::as_str).collect();
@@ -86,6 +90,7 @@ fn selector_text(selector: &Value) -> String {
         };
         parts.push((key.to_string(), text));
     }
+
     parts.sort_by(|a, b| a.0.cmp(&b.0));
     parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(",")
 }

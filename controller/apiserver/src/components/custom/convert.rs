@@ -22,7 +22,7 @@ use std::time::Instant;
 #[derive(Clone)]
 pub struct Converter {
     pub context: Arc<Context>,
-    pub reach: Dialer,
+    pub dialer: Dialer,
     pub metrics: Arc<Metrics>,
 }
 
@@ -38,33 +38,36 @@ pub async fn to_kind(converter: &Converter, kind: &Kind, mut objects: Vec<Stored
     let Some(conversion) = kind.rules.conversion() else {
         return Ok(objects.into_iter().map(|object| forms::as_kind(object, kind)).collect());
     };
+
     let target_version = kind.api_version();
-    let mut others = Vec::new();
+    let mut to_convert = Vec::new();
     for (index, object) in objects.iter_mut().enumerate() {
         match forms::is_in_version(object, kind) {
             true => *object = forms::as_kind(object.clone(), kind),
-            false => others.push(index),
+            false => to_convert.push(index),
         }
     }
+
     let decode = |object: &Stored| {
         let mut object = object.decode();
         claim_times::remove(&mut object, kind);
         forms::fill(&mut object, kind);
         object
     };
-    for batch in batches(&others, |index| objects[index].bytes.len()) {
+    for batch in batches(&to_convert, |index| objects[index].bytes.len()) {
         let sent: Vec<Value> = batch.iter().map(|index| decode(&objects[*index])).collect();
-        for (index, mut object) in batch.iter().zip(call_webhook(converter, conversion, &target_version, &sent).await?)
-        {
+        let converted = call_webhook(converter, conversion, &target_version, &sent).await?;
+        for (index, mut object) in batch.iter().zip(converted) {
             forms::conform_to_schema(&mut object, kind);
             objects[*index].bytes = Stored::encode(&object, &kind.kind, &target_version);
         }
     }
+
     Ok(objects)
 }
 
 /// Like [`to_kind`], for one object.
-pub async fn one(converter: &Converter, kind: &Kind, object: Stored) -> Result<Stored, Status> {
+pub async fn object_to_kind(converter: &Converter, kind: &Kind, object: Stored) -> Result<Stored, Status> {
     if kind.rules.conversion().is_none() {
         return Ok(forms::as_kind(object, kind));
     }
@@ -89,6 +92,7 @@ pub async fn to_store(converter: &Converter, kind: &Kind, object: &Value) -> Res
     let Some(stored_as) = kind.rules.stored_as().filter(|version| !kind.is_version(version)) else {
         return Ok(Stored::encode(object, &kind.kind, &kind.api_version()));
     };
+
     let mut converted = object.clone();
     match kind.rules.conversion() {
         Some(conversion) => {
@@ -104,6 +108,7 @@ pub async fn to_store(converter: &Converter, kind: &Kind, object: &Value) -> Res
             }
         }
     }
+
     Ok(Stored::encode(&converted, &kind.kind, stored_as))
 }
 
@@ -117,20 +122,22 @@ async fn call_webhook(
     let started = Instant::now();
     let uid = new_uid(&converter.context.config.outside);
     let response = async {
-        let endpoint = conversion.endpoint.as_ref().map_err(|why| format!("failed: {why}"))?;
+        let endpoint = conversion.endpoint.as_ref().map_err(|reason| format!("failed: {reason}"))?;
         let body = conversion.build_request(&uid, target_version, sent).to_string().into();
         let request = WebhookRequest { body, timeout_seconds: SECONDS_MAX, response_bytes_max: RESPONSE_BYTES_MAX };
-        converter.reach.post(endpoint, &request).await.map_err(|error| format!("failed: {}", error.why))
+        converter.dialer.post(endpoint, &request).await.map_err(|error| format!("failed: {}", error.reason))
     };
+
     let (failure, converted) = match response.await {
-        Err(why) => ("conversion_webhook_call_failure", Err(why)),
+        Err(reason) => ("conversion_webhook_call_failure", Err(reason)),
         Ok(body) => match conversion.parse_response(&uid, target_version, sent, &body).map_err(String::from) {
             Ok(objects) => ("", Ok(objects)),
-            Err(why) => ("conversion_webhook_malformed_response_failure", Err(why)),
+            Err(reason) => ("conversion_webhook_malformed_response_failure", Err(reason)),
         },
     };
+
     converter.metrics.webhooks.converted(failure, started.elapsed());
-    converted.map_err(|why| Status::generic(conversion::failed(sent.first().unwrap_or(&Value::Null), &why)))
+    converted.map_err(|reason| Status::generic(conversion::failed(sent.first().unwrap_or(&Value::Null), &reason)))
 }
 
 /// Splits indices into consecutive batches that fit the size limit.

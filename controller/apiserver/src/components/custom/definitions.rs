@@ -122,6 +122,7 @@ impl CrdCache {
         if kind.rules.stored_as().is_none() {
             return Ok(Vec::new());
         }
+
         let name = kind.qualified_resource();
         let known = |table: &Table, revision| {
             let definition = table.0.get(&name).map(|defined| defined.definition.clone());
@@ -133,6 +134,7 @@ impl CrdCache {
             status.message = "create not allowed while custom resource definition is terminating".into();
             return Err(status);
         }
+
         let key = keys::object_of(GROUP, RESOURCE, "", &name);
         let changed = |op, revision| {
             let range = KeyRange::key(key.clone().into_bytes());
@@ -164,27 +166,29 @@ struct Differences {
 impl Differences {
     /// Computes the differences, and updates `served` to match the table.
     fn between(served: &mut HashMap<String, CrdEntry>, table: &Table) -> Differences {
-        let mut found = Differences::default();
+        let mut differences = Differences::default();
         served.retain(|name, defined| {
             let stays = table.0.contains_key(name);
             if !stays {
-                found.removed.extend(defined.kinds.iter().cloned());
-                found.has_changes = true;
+                differences.removed.extend(defined.kinds.iter().cloned());
+                differences.has_changes = true;
             }
             stays
         });
+
         for (name, defined) in &table.0 {
             let before = served.get(name);
             if before.is_some_and(|before| Arc::ptr_eq(&before.definition, &defined.definition)) {
                 continue;
             }
             if before.is_none_or(|before| !Arc::ptr_eq(&before.kinds, &defined.kinds)) {
-                found.removed.extend(before.into_iter().flat_map(|before| before.kinds.iter().cloned()));
-                found.added.extend(defined.kinds.iter().cloned());
+                differences.removed.extend(before.into_iter().flat_map(|before| before.kinds.iter().cloned()));
+                differences.added.extend(defined.kinds.iter().cloned());
             }
-            found.has_changes = true;
+            differences.has_changes = true;
             served.insert(name.clone(), defined.clone());
         }
-        found
+
+        differences
     }
 }

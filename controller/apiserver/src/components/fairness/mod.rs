@@ -252,6 +252,7 @@ impl Fairness {
             // The configuration is not loaded yet after startup.
             let Some(class) = table.order.classify(&flow_attributes(user, info)) else { return Admission::Exempt };
             let Some(level) = class.limited else { return Admission::Exempt };
+
             let mut configured = self.pool.configured(&table.order);
             if let Some(seat) = configured.seats.take(level) {
                 return Admission::Seated(SeatGuard {
@@ -260,6 +261,7 @@ impl Fairness {
                     since: Instant::now(),
                 });
             }
+
             let (sender, receiver) = oneshot::channel();
             let flow = self.pool.hasher.hash_one((&class.schema.name, class.flow));
             match configured.seats.enqueue(level, flow, sender) {

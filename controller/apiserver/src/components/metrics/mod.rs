@@ -34,12 +34,15 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Metrics {
         let mut registry = prometheus_client::registry::Registry::with_prefix("apiserver");
-        let (requests, inflight, watches): (Family<_, _>, Gauge, Counter) = Default::default();
+        let requests = Family::default();
+        let inflight: Gauge = Gauge::default();
+        let watches: Counter = Counter::default();
         let durations: Family<_, _> = Family::new_with_constructor(|| Histogram::new(BUCKETS));
         registry.register("request", "Requests by verb, resource and status", requests.clone());
         registry.register("request_duration_seconds", "Time until the response headers", durations.clone());
         registry.register("current_inflight_requests", "Requests in flight", inflight.clone());
         registry.register("watches", "Watches started", watches.clone());
+
         let sli_durations: Family<_, _> = Family::new_with_constructor(|| Histogram::new(SLI_BUCKETS));
         registry.register("request_sli_duration_seconds", "Latency, without streams", sli_durations.clone());
         let terminations = Counter::default();
@@ -48,6 +51,7 @@ impl Default for Metrics {
         let help = "Remaining lifetime of the client certificate of each connection";
         registry.register("client_certificate_expiration_seconds", help, certificates.clone());
         let webhooks = WebhookMetrics::register(&mut registry);
+
         Metrics {
             registry,
             requests,
@@ -112,6 +116,7 @@ fn sli_labels(kinds: &Registry, info: &RequestInfo) -> Option<Labels> {
     if is_stream || !VERBS.contains(&info.verb.as_str()) || !sub.is_empty() && kind.subresource(sub).is_none() {
         return None;
     }
+
     let scope = match info.verb.as_str() {
         "list" | "deletecollection" if info.namespace.is_empty() => "cluster",
         "list" | "deletecollection" => "namespace",

@@ -43,6 +43,7 @@ impl WebhookMetrics {
         };
         let admission_durations = durations("admission_webhook_admission_duration_seconds");
         let conversion_durations = durations("conversion_webhook_duration_seconds");
+
         let mut counter = |name: &str, help: &str| {
             let family = Family::default();
             registry.register(name, help, family.clone());

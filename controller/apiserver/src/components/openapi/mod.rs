@@ -48,8 +48,8 @@ impl OpenApiHashes {
         let mut all = documents(kinds);
         cache.retain(|path, _| all.contains_key(path));
         all.retain(|path, _| only.is_none_or(|only| only == path));
-        let is_same = |one: &[Arc<Kind>], other: &[Arc<Kind>]| {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| Arc::ptr_eq(one, other))
+        let is_same = |left: &[Arc<Kind>], right: &[Arc<Kind>]| {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         let hashed = |(path, (version, of)): (String, (String, Vec<Arc<Kind>>))| {
             if let Some(known) = cache.get(&path).filter(|known| is_same(&known.of, &of)) {

@@ -18,6 +18,7 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
         let scope = if kind.namespaced { "/namespaces/{namespace}" } else { "" };
         let collection = format!("{root}{scope}/{}", kind.plural);
         let item = format!("{collection}/{{name}}");
+
         if kind.namespaced && kind.has_verb("list") {
             add(&mut paths, &format!("{root}/{}", kind.plural), kind, &[("get", "list")], &own(kind), false);
         }
@@ -25,6 +26,7 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
         add(&mut paths, &collection, kind, &on_collection, &own(kind), kind.namespaced);
         let on_item = [("get", "get"), ("put", "update"), ("patch", "patch"), ("delete", "delete")];
         add(&mut paths, &item, kind, &on_item, &own(kind), kind.namespaced);
+
         for sub in &kind.subresources {
             let group = if sub.group.is_empty() { kind.group.clone() } else { sub.group.clone() };
             let version = if sub.version.is_empty() { kind.version.clone() } else { sub.version.clone() };
@@ -40,6 +42,7 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
             add(&mut paths, &path, kind, &verbs, &path_kind, kind.namespaced);
         }
     }
+
     Value::Object(paths)
 }
 
@@ -88,6 +91,7 @@ fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_ki
     if operations.is_empty() {
         return;
     }
+
     let mut parameters = Vec::new();
     if path.contains("{name}") {
         parameters.push(path_parameter("name", &format!("name of the {}", kind.kind)));
@@ -101,6 +105,7 @@ fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_ki
     if !parameters.is_empty() {
         operations.insert("parameters".into(), json!(parameters));
     }
+
     paths.insert(path.into(), Value::Object(operations));
 }
 
@@ -175,6 +180,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
     if !path_kind.is_published || path.ends_with("{name}/log") {
         return connect(path, kind, method, path_kind);
     }
+
     let list = [
         "allowWatchBookmarks",
         "continue",
@@ -195,11 +201,13 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
         "deletecollection" => &["dryRun", "fieldSelector", "gracePeriodSeconds", "labelSelector", "propagationPolicy"],
         _ => &[],
     };
+
     let schema = match verb {
         "list" => list_name(kind),
         _ => openapi_name(&path_kind.group, &path_kind.version, &path_kind.kind),
     };
     let reference = json!({"$ref": format!("#/components/schemas/{schema}")});
+
     let words = match verb {
         "get" => ("read", ""),
         "update" => ("replace", ""),
@@ -214,6 +222,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
         "x-kubernetes-action": action(method, verb),
         "x-kubernetes-group-version-kind": {"group": path_kind.group, "version": path_kind.version, "kind": path_kind.kind},
     });
+
     let media: &[&str] = match verb {
         // Clients choose their patch type from this list.
         "patch" if !kind.is_builtin() => {
@@ -233,6 +242,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
         let content: Map = media.iter().map(|m| (m.to_string(), json!({"schema": schema}))).collect();
         operation["requestBody"] = json!({"content": content, "required": true});
     }
+
     operation
 }
 

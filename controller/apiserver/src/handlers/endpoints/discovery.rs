@@ -3,6 +3,7 @@
 use super::{PathRequest, advertised, not_found_page};
 use crate::components::aggregate::AggregatedGroup;
 use crate::handlers::state::State;
+use crate::protocol::http::media::ResponseFormat;
 use crate::protocol::http::media::{Format, Shape, Shapes};
 use crate::protocol::http::respond;
 use axum::response::Response;
@@ -39,6 +40,7 @@ fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, 
         let other = others.iter().find(|other| other.group == group);
         other.map_or_else(|| aggregation::priority(group), |other| other.group_priority)
     };
+
     for other in &others {
         match all.iter_mut().find(|(group, _)| *group == other.group) {
             Some((_, versions)) if versions.contains(&other.version) => {}
@@ -49,6 +51,7 @@ fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, 
             }
         }
     }
+
     all
 }
 
@@ -66,12 +69,12 @@ pub fn handle(
     let kinds = &*state.kinds();
     match parts {
         ["api"] | ["apis"] => {
-            let core = parts[0] == "api";
+            let is_core = parts[0] == "api";
             let document =
-                if core { api_versions(kinds, advertised(state, request)) } else { group_list(kinds, extensions) };
+                if is_core { api_versions(kinds, advertised(state, request)) } else { group_list(kinds, extensions) };
             let format = request.format(Shapes::Discovery, &document)?;
             if let Shape::Discovery { beta } = format.shape {
-                return Ok(aggregated(kinds, extensions, request, core, beta));
+                return Ok(aggregated(kinds, extensions, request, is_core, beta));
             }
             Ok(respond::document(200, document.to_string().into_bytes(), format))
         }
@@ -122,6 +125,7 @@ fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: 
     if list.is_empty() {
         return Err(Status::no_such_resource());
     }
+
     let mut entries = Vec::new();
     for kind in list {
         let mut entry = json!({
@@ -141,6 +145,7 @@ fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: 
             entry["storageVersionHash"] = json!(kind.storage_version_hash);
         }
         entries.push(entry);
+
         for sub in &kind.subresources {
             let mut entry = json!({
                 "name": format!("{}/{}", kind.plural, sub.name),
@@ -156,6 +161,7 @@ fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: 
             entries.push(entry);
         }
     }
+
     let mut document = json!({"kind": "APIResourceList"});
     // For compatibility, the core group's document has no apiVersion.
     if !group.is_empty() {
@@ -195,6 +201,7 @@ fn aggregated(
         let metadata = if core { json!({}) } else { json!({"name": group}) };
         items.push(json!({"metadata": metadata, "versions": versions}));
     }
+
     let version = if beta { "v2beta1" } else { "v2" };
     let document = json!({
         "kind": "APIGroupDiscoveryList",
@@ -203,21 +210,19 @@ fn aggregated(
         "items": items,
     });
     let text = document.to_string().into_bytes();
+
     // Clients cache these documents and revalidate them by ETag.
     let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
-    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
-    let mut response = match known {
+    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let mut response = match is_cached {
         true => {
             let mut empty = Response::default();
             *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
             empty
         }
-        false => respond::document(
-            200,
-            text,
-            crate::protocol::http::media::ResponseFormat { format: Format::Json, ..Default::default() },
-        ),
+        false => respond::document(200, text, ResponseFormat { format: Format::Json, ..Default::default() }),
     };
+
     let media = if beta {
         "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList"
     } else {
@@ -228,6 +233,7 @@ fn aggregated(
     if let Ok(tag) = HeaderValue::from_str(&tag) {
         response.headers_mut().insert(ETAG, tag);
     }
+
     response
 }
 
@@ -239,6 +245,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
         "singularResource": kind.singular,
         "verbs": kind.verbs,
     });
+
     if !kind.short_names.is_empty() {
         entry["shortNames"] = json!(kind.short_names);
     }
@@ -259,5 +266,6 @@ fn aggregated_resource(kind: &Kind) -> Value {
             .collect();
         entry["subresources"] = json!(subs);
     }
+
     entry
 }

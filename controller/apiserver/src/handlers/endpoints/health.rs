@@ -30,7 +30,9 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
         // The response itself is the result.
         "ping" => Ok(()),
         "log" => unless(log_blocked_for() < LOG_BLOCKED_MAX, "writes to the log are blocked"),
-        "etcd" => store.failure().borrow().as_ref().map_or(Ok(()), |why| Err(format!("the store has stopped: {why}"))),
+        "etcd" => {
+            store.failure().borrow().as_ref().map_or(Ok(()), |detail| Err(format!("the store has stopped: {detail}")))
+        }
         "informer-sync" => unless(
             state.authorizer.policy.is_synced()
                 && state.authorizer.pods.is_synced()
@@ -43,7 +45,7 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
         }
         "shutdown" => unless(!*store.stopped().borrow(), "the server is shutting down"),
         "store" => unless(store.leadership().borrow().leader.is_some(), "the store has no leader"),
-        "store-space" => store.out_of_space_reason().map_or(Ok(()), |why| Err(why.to_owned())),
+        "store-space" => store.out_of_space_reason().map_or(Ok(()), |detail| Err(detail.to_owned())),
         _ => Err("unknown check".into()),
     }
 }
@@ -81,6 +83,7 @@ pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str)
     if !below.is_empty() && !all.contains(&below) {
         return not_found_page();
     }
+
     let mut report = String::new();
     let mut failed = Vec::new();
     for check in relevant {
@@ -92,12 +95,13 @@ pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str)
             Ok(()) => {
                 let _ = writeln!(report, "[+]{check} ok");
             }
-            Err(why) => {
-                let _ = writeln!(report, "[-]{check} failed: {why}");
+            Err(error) => {
+                let _ = writeln!(report, "[-]{check} failed: {error}");
                 failed.push(*check);
             }
         }
     }
+
     if !failed.is_empty() {
         let _ = writeln!(report, "{root} check failed");
         return text(500, report);

@@ -55,15 +55,16 @@ pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response
         })),
         ["openid", "v1", "jwks"] => {
             let accept = request.accept();
-            let fits = accept.is_empty() || accept.contains("*/*") || accept.contains("application/jwk-set+json");
-            if !fits {
+            let is_acceptable =
+                accept.is_empty() || accept.contains("*/*") || accept.contains("application/jwk-set+json");
+            if !is_acceptable {
                 let text = "406: Not Acceptable\n\nAvailable representations: application/jwk-set+json";
                 return Err(Status::failure(406, "NotAcceptable", text).with_details(Default::default()));
             }
             Ok(respond::response(200, "application/jwk-set+json", state.config.tokens.key_set().to_string()))
         }
         ["skiff", ..] => match &state.config.skiff_paths {
-            Some(own) => request.json(&(own.0)(request.method.to_owned(), request.path.to_owned()).await?),
+            Some(handler) => request.json(&(handler.0)(request.method.to_owned(), request.path.to_owned()).await?),
             None => Ok(not_found_page()),
         },
         _ => Ok(not_found_page()),
@@ -88,6 +89,7 @@ fn paths(kinds: &Registry, aggregated: &[Arc<ApiService>]) -> Vec<String> {
     .iter()
     .map(|p| format!("/{p}"))
     .collect();
+
     for kind in kinds.served() {
         if kind.group.is_empty() {
             all.insert(format!("/api/{}", kind.version));
@@ -104,5 +106,6 @@ fn paths(kinds: &Registry, aggregated: &[Arc<ApiService>]) -> Vec<String> {
         all.insert(format!("/{root}"));
         all.extend(health::checks(root).iter().map(|check| format!("/{root}/{check}")));
     }
+
     all.into_iter().collect()
 }

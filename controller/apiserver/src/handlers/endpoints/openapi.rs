@@ -8,6 +8,7 @@ use crate::components::aggregate::AggregatedGroup;
 use crate::components::aggregate::hash;
 use crate::components::openapi::{build_document, documents};
 use crate::handlers::state::State;
+use crate::protocol::http::media;
 use crate::protocol::http::respond;
 use axum::response::Response;
 use http::header::{CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
@@ -36,11 +37,13 @@ pub fn v3(
         }
         return request.json(&json!({"paths": paths}));
     }
+
     let Some((version, _)) = documents(&kinds).remove(path) else {
         let mut empty = Response::default();
         *empty.status_mut() = http::StatusCode::NOT_FOUND;
         return Ok(empty);
     };
+
     let hashes = state.openapi.of(&kinds, Some(path));
     let current = hashes.get(path).map(String::as_str).unwrap_or_default();
     let given = request.query.text("hash");
@@ -49,6 +52,7 @@ pub fn v3(
         set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
         return Ok(response);
     }
+
     let mut response = tagged(request, current, || {
         ("application/json", build_document(&kinds, &version, Dialect::V3).to_string().into_bytes())
     });
@@ -62,14 +66,14 @@ pub fn v3(
 /// Serves v2 as JSON or protobuf, whichever the client lists first, merged with the `aggregated` groups' documents.
 pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGroup]) -> Result<Response, Status> {
     let kinds = state.kinds();
-    let named = |media: &str| openapi_proto::MEDIA_TYPES.contains(&media);
+    let is_protobuf = |media: &str| openapi_proto::MEDIA_TYPES.contains(&media);
     let first = request
         .accept()
         .split(',')
-        .map(crate::protocol::http::media::essence)
-        .find(|media| named(media) || matches!(*media, "application/json" | "application/*" | "*/*"));
+        .map(media::essence)
+        .find(|media| is_protobuf(media) || matches!(*media, "application/json" | "application/*" | "*/*"));
     let proto = match first {
-        Some(media) => named(media),
+        Some(media) => is_protobuf(media),
         None if request.accept().is_empty() => false,
         None => {
             let mut not_acceptable = respond::response(406, "application/json", Vec::new());
@@ -77,11 +81,13 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
             return Ok(not_acceptable);
         }
     };
+
     // The ETag is derived from the hashes of the source documents.
-    let all: String = state.openapi.of(&kinds, None).values().map(String::as_str).collect();
+    let local_tags: String = state.openapi.of(&kinds, None).values().map(String::as_str).collect();
     let others = || aggregated.iter().filter_map(|other| other.document.as_ref());
-    let theirs: String = others().map(|document| document.tag.as_str()).collect();
-    let tag = hash(format!("{proto}{all}{theirs}").as_bytes());
+    let aggregated_tags: String = others().map(|document| document.tag.as_str()).collect();
+    let tag = hash(format!("{proto}{local_tags}{aggregated_tags}").as_bytes());
+
     let mut response = tagged(request, &tag, || {
         let mut document = openapi_v2::from_v3(
             documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),

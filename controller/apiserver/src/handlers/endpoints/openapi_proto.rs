@@ -100,25 +100,27 @@ fn each(value: &Value, mut act: impl FnMut(&str, &Value)) {
     value.as_object().into_iter().flat_map(Map::iter).for_each(|(name, member)| act(name, member));
 }
 
-fn schema(out: &mut Message, of: &Value) {
-    out.text(1, &of["$ref"]);
-    out.text(2, &of["format"]);
-    out.text(4, &of["description"]);
-    out.texts(19, &of["required"]);
-    of["enum"].as_array().into_iter().flatten().for_each(|value| out.any(20, value));
-    if let Some(inner) = of.get("additionalProperties") {
+fn schema(out: &mut Message, source: &Value) {
+    out.text(1, &source["$ref"]);
+    out.text(2, &source["format"]);
+    out.text(4, &source["description"]);
+    out.texts(19, &source["required"]);
+    source["enum"].as_array().into_iter().flatten().for_each(|value| out.any(20, value));
+
+    if let Some(inner) = source.get("additionalProperties") {
         out.message(21, |item| item.message(1, |m| schema(m, inner)));
     }
-    if of["type"].is_string() {
-        out.message(22, |item| item.text(1, &of["type"]));
+    if source["type"].is_string() {
+        out.message(22, |item| item.text(1, &source["type"]));
     }
-    if let Some(inner) = of.get("items") {
+    if let Some(inner) = source.get("items") {
         out.message(23, |items| items.message(1, |m| schema(m, inner)));
     }
-    if of["properties"].is_object() {
-        out.message(25, |all| each(&of["properties"], |name, inner| all.named(1, name, |m| schema(m, inner))));
+    if source["properties"].is_object() {
+        out.message(25, |all| each(&source["properties"], |name, inner| all.named(1, name, |m| schema(m, inner))));
     }
-    out.extensions(31, of);
+
+    out.extensions(31, source);
 }
 
 fn path_item(out: &mut Message, item: &Value) {
@@ -132,14 +134,14 @@ fn path_item(out: &mut Message, item: &Value) {
     parameters(out, 9, &item["parameters"]);
 }
 
-fn operation(out: &mut Message, of: &Value) {
-    out.texts(1, &of["tags"]);
-    out.text(5, &of["operationId"]);
-    out.texts(6, &of["produces"]);
-    out.texts(7, &of["consumes"]);
-    parameters(out, 8, &of["parameters"]);
+fn operation(out: &mut Message, source: &Value) {
+    out.texts(1, &source["tags"]);
+    out.text(5, &source["operationId"]);
+    out.texts(6, &source["produces"]);
+    out.texts(7, &source["consumes"]);
+    parameters(out, 8, &source["parameters"]);
     out.message(9, |responses| {
-        each(&of["responses"], |code, response| {
+        each(&source["responses"], |code, response| {
             responses.named(1, code, |value| {
                 value.message(1, |m| {
                     m.text(1, &response["description"]);
@@ -150,7 +152,7 @@ fn operation(out: &mut Message, of: &Value) {
             });
         });
     });
-    out.extensions(13, of);
+    out.extensions(13, source);
 }
 
 fn parameters(out: &mut Message, field: u64, list: &Value) {
@@ -159,30 +161,31 @@ fn parameters(out: &mut Message, field: u64, list: &Value) {
     }
 }
 
-fn parameter(out: &mut Message, of: &Value) {
+fn parameter(out: &mut Message, source: &Value) {
     let head = |m: &mut Message| {
-        m.flag(1, &of["required"]);
-        m.text(2, &of["in"]);
-        m.text(3, &of["description"]);
-        m.text(4, &of["name"]);
+        m.flag(1, &source["required"]);
+        m.text(2, &source["in"]);
+        m.text(3, &source["description"]);
+        m.text(4, &source["name"]);
     };
-    match of["in"].as_str() {
+
+    match source["in"].as_str() {
         Some("body") => out.message(1, |m| {
-            m.text(2, &of["name"]);
-            m.text(3, &of["in"]);
-            m.flag(4, &of["required"]);
-            m.message(5, |inner| schema(inner, &of["schema"]));
+            m.text(2, &source["name"]);
+            m.text(3, &source["in"]);
+            m.flag(4, &source["required"]);
+            m.message(5, |inner| schema(inner, &source["schema"]));
         }),
         Some("path") => out.message(2, |any| {
             any.message(4, |m| {
                 head(m);
-                m.text(5, &of["type"]);
+                m.text(5, &source["type"]);
             });
         }),
         _ => out.message(2, |any| {
             any.message(3, |m| {
                 head(m);
-                m.text(6, &of["type"]);
+                m.text(6, &source["type"]);
             });
         }),
     }

@@ -22,6 +22,7 @@ pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
             }
         }
     }
+
     json!({
         "swagger": "2.0",
         "info": {"title": "Kubernetes", "version": super::version()["gitVersion"]},
@@ -34,11 +35,11 @@ pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
 pub fn join<'o>(document: &mut Value, others: impl Iterator<Item = &'o Value>) {
     for other in others {
         for part in ["paths", "definitions"] {
-            let (Some(ours), Some(theirs)) = (document[part].as_object_mut(), other[part].as_object()) else {
+            let (Some(target), Some(source)) = (document[part].as_object_mut(), other[part].as_object()) else {
                 continue;
             };
-            for (name, value) in theirs {
-                ours.entry(name).or_insert_with(|| value.clone());
+            for (name, value) in source {
+                target.entry(name).or_insert_with(|| value.clone());
             }
         }
     }
@@ -92,6 +93,7 @@ fn operation(operation: &mut Value) {
     if let Some(list) = operation.get_mut("parameters") {
         parameters(list);
     }
+
     let body = operation.as_object_mut().and_then(|map| map.shift_remove("requestBody"));
     if let Some(content) = body.as_ref().and_then(|b| b.get("content")).and_then(Value::as_object) {
         let mut schema = content.values().next().and_then(|c| c.get("schema")).cloned().unwrap_or_else(|| json!({}));
@@ -101,6 +103,7 @@ fn operation(operation: &mut Value) {
             list.insert(0, json!({"name": "body", "in": "body", "required": true, "schema": schema}));
         }
     }
+
     operation["produces"] = json!(["application/json", "application/yaml"]);
     let responses = operation.get_mut("responses").and_then(Value::as_object_mut);
     for response in responses.into_iter().flat_map(|r| r.values_mut()) {

@@ -25,10 +25,12 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let mut binding = decode::object_of(call, &kind)?;
     create::check_namespace(call, &mut binding)?;
     Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut binding).await?;
+
     let name = meta::name(&binding).to_string();
     if !call.info.name.is_empty() && name != call.info.name {
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
+
     let target = meta::str_at(&binding, &["target", "name"]).to_string();
     let mut problems = Vec::new();
     let target_kind = meta::str_at(&binding, &["target", "kind"]);
@@ -42,6 +44,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     if let Some(all) = skiff_api::status::aggregate(problems.into_iter()) {
         return Err(Status::generic(all));
     }
+
     let Some(pods) = call.kinds.by_kind("", "v1", "Pod") else { return Err(Status::no_such_resource()) };
     let key = keys::object(&pods, call.namespace(), &name);
     for _ in 0..ATTEMPTS_MAX {
@@ -50,6 +53,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         };
         let old = current.decode();
         let new = bound(&old, &binding, &target, state.now())?;
+
         if call.dry_run() {
             return Ok(Reply::success(Status::success(201)));
         }
@@ -73,6 +77,7 @@ fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<V
     let conflict = |detail: String| Err(Status::conflict("", "pods/binding", name, &detail));
     let uid = meta::uid(binding);
     let version = meta::resource_version(binding);
+
     if !uid.is_empty() && uid != meta::uid(old) {
         let detail = format!(
             "StorageError: invalid object, Code: 4, Key: /registry/pods/{}/{name}, ResourceVersion: 0, AdditionalErrorMsg: \
@@ -95,6 +100,7 @@ fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<V
     if !meta::list_at(old, &["spec", "schedulingGates"]).is_empty() {
         return conflict(format!("pod {name} has non-empty .spec.schedulingGates"));
     }
+
     let mut new = old.clone();
     new["spec"]["nodeName"] = json!(target);
     for (key, value) in meta::labels(binding).into_iter().flatten() {
@@ -103,6 +109,7 @@ fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<V
     for (key, value) in meta::annotations(binding).into_iter().flatten() {
         meta::set_annotation(&mut new, key, value.as_str().unwrap_or_default());
     }
+
     let mut conditions = meta::list_at(old, &["status", "conditions"]).to_vec();
     let scheduled = json!({
         "type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": meta::format_time(now),
@@ -113,6 +120,7 @@ fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<V
         None => conditions.push(scheduled),
     }
     new["status"]["conditions"] = Value::Array(conditions);
+
     // A binding supersedes any nomination.
     if let Some(status) = new["status"].as_object_mut() {
         status.remove("nominatedNodeName");

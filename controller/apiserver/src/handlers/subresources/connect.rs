@@ -10,6 +10,7 @@ use crate::protocol::http::request::Query;
 use crate::protocol::http::respond;
 use crate::protocol::node::{LogOptions, NodeRequest, channel};
 use crate::protocol::stream;
+use crate::storage::keys;
 use crate::storage::read::Consistency;
 use axum::body::Body;
 use axum::response::Response;
@@ -46,14 +47,15 @@ pub async fn handle(state: &State, call: &mut Call, parts: &mut Parts) -> Result
 /// Parses the log options of the pod `name` from the query.
 fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     let mut errors = Vec::new();
-    let mut positive = |key: &str, least: i64| -> Result<Option<i64>, Status> {
+    let mut positive = |key: &str, minimum: i64| -> Result<Option<i64>, Status> {
         let value = query.integer(key)?;
-        if let Some(value) = value.filter(|v| *v < least) {
-            let detail = if least == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
+        if let Some(value) = value.filter(|v| *v < minimum) {
+            let detail = if minimum == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
             errors.push(FieldError::invalid(key, value, detail));
         }
         Ok(value)
     };
+
     let tail = positive("tailLines", 0)?;
     let limit = positive("limitBytes", 1)?;
     let since_seconds = positive("sinceSeconds", 1)?;
@@ -61,6 +63,7 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     if since_seconds.is_some() && query.has("sinceTime") {
         errors.push(FieldError::forbidden("[]", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
     }
+
     let stream = match query.text("stream") {
         "" => "All",
         stream => stream,
@@ -71,6 +74,7 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     if !errors.is_empty() {
         return Err(Status::invalid("", "PodLogOptions", name, &errors));
     }
+
     // On underflow, use the epoch, which includes all lines.
     let ago = since_seconds
         .map(|s| Timestamp::now().checked_sub(SignedDuration::from_secs(s)).unwrap_or(Timestamp::UNIX_EPOCH));
@@ -99,24 +103,27 @@ fn since_time(text: &str) -> Result<Option<Timestamp>, Status> {
 /// Checks the pod's status for a container that has run. Without a status, the node decides.
 fn check_has_log(pod: &Value, container: &str, previous: bool) -> Result<(), Status> {
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
-    let mut all = lists.iter().flat_map(|list| meta::list_at(pod, &["status", list]));
-    let Some(found) = all.find(|s| meta::str_at(s, &["name"]) == container) else { return Ok(()) };
+    let mut statuses = lists.iter().flat_map(|list| meta::list_at(pod, &["status", list]));
+    let Some(status) = statuses.find(|s| meta::str_at(s, &["name"]) == container) else { return Ok(()) };
+
     let name = meta::name(pod);
-    let ran_before = meta::at(found, &["lastState", "terminated"]).is_some_and(Value::is_object);
+    let ran_before = meta::at(status, &["lastState", "terminated"]).is_some_and(Value::is_object);
     if previous {
         let message = format!("previous terminated container {container:?} in pod {name:?} not found");
         return if ran_before { Ok(()) } else { Err(Status::bad_request(message)) };
     }
-    let waiting = meta::at(found, &["state", "waiting"]).is_some_and(Value::is_object);
+
+    let waiting = meta::at(status, &["state", "waiting"]).is_some_and(Value::is_object);
     if !waiting || ran_before {
         return Ok(());
     }
-    let why = match meta::str_at(found, &["state", "waiting", "reason"]) {
+
+    let detail = match meta::str_at(status, &["state", "waiting", "reason"]) {
         "ErrImagePull" => "image can't be pulled",
         "ImagePullBackOff" => "trying and failing to pull image",
         reason => reason,
     };
-    Err(Status::bad_request(format!("container {container:?} in pod {name:?} is waiting to start: {why}")))
+    Err(Status::bad_request(format!("container {container:?} in pod {name:?} is waiting to start: {detail}")))
 }
 
 async fn log(state: &State, call: &Call) -> Result<Response, Status> {
@@ -131,7 +138,7 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
         return Ok(empty);
     }
     check_has_log(&pod, &container, options.previous)?;
-    let nodes = crate::storage::keys::object_of("", "nodes", "", node);
+    let nodes = keys::object_of("", "nodes", "", node);
     if state.read_key(&nodes, Consistency::Local).await?.is_none() {
         return Err(Status::not_found("", "pods", node));
     }

@@ -30,6 +30,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut eviction).await?;
+
     let body = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
     let unsafe_option = "ignoreStoreReadErrorWithClusterBreakingPotential";
     if meta::bool_at(&body, &[unsafe_option]) {
@@ -42,14 +43,16 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         return Err(Status::generic("the query and deleteOptions have different dryRun values; set only one of them"));
     }
     let delete_options = DeleteOptions::of_body(call, &body)?;
+
     let pod = state.must_read(&call.kind, call.namespace(), &name, Consistency::Linearizable).await?.decode();
     admission::node::eviction(&call.user, &pod)?;
     let phase = meta::str_at(&pod, &["status", "phase"]);
-    let over = matches!(phase, "Succeeded" | "Failed") || meta::is_being_deleted(&pod);
-    let pending = phase == "Pending";
-    if !over && !pending {
+    let is_terminal = matches!(phase, "Succeeded" | "Failed") || meta::is_being_deleted(&pod);
+    let is_pending = phase == "Pending";
+    if !is_terminal && !is_pending {
         check_budgets(state, call, &pod, delete_options.dry_run).await?;
     }
+
     if !delete_options.dry_run {
         mark_disrupted(state, call, &name).await?;
     }
@@ -102,14 +105,15 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
     let healthy = number("currentHealthy");
     let desired = number("desiredHealthy");
     let name = meta::name(budget);
-    let reject = |why: String| {
+    let reject = |message: String| {
         let text = "Cannot evict pod as it would violate the pod's disruption budget.";
         let mut status = Status::too_many_requests(text, 0);
         if let Some(details) = &mut status.details {
-            details.causes.push(json!({"reason": "DisruptionBudget", "message": why}));
+            details.causes.push(json!({"reason": "DisruptionBudget", "message": message}));
         }
         status
     };
+
     let ready = |c: &Value| meta::str_at(c, &["type"]) == "Ready" && meta::str_at(c, &["status"]) == "True";
     let is_ready =
         meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_types::suspicion::label(pod).is_none();
@@ -118,13 +122,15 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
     if !is_ready && (always || healthy >= desired && desired > 0) {
         return Ok(None);
     }
+
     if number("observedGeneration") < meta::generation(budget) {
         return Err(reject(format!("The disruption budget {name} is still being processed by the server.")));
     }
     if number("disruptionsAllowed") <= 0 {
-        let why = format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently");
-        return Err(reject(why));
+        let message = format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently");
+        return Err(reject(message));
     }
+
     let mut granted = budget.clone();
     granted["status"]["disruptionsAllowed"] =
         json!(number("disruptionsAllowed") - i64::from(!skiff_types::bug!("evictions_are_free")));
@@ -142,6 +148,7 @@ async fn mark_disrupted(state: &State, call: &Call, name: &str) -> Result<(), St
         if conditions.iter().any(|c| c["type"] == REASON && c["status"] == "True") {
             return Ok(());
         }
+
         conditions.retain(|c| c["type"] != REASON);
         conditions.push(json!({
             "type": REASON, "status": "True", "lastProbeTime": null,
@@ -149,6 +156,7 @@ async fn mark_disrupted(state: &State, call: &Call, name: &str) -> Result<(), St
             "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         }));
         pod["status"]["conditions"] = Value::Array(conditions);
+
         let write = Write {
             key: keys::object(&call.kind, call.namespace(), name),
             expected: current.revision,

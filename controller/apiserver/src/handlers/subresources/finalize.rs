@@ -18,6 +18,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let mut sent = decode::object(call)?;
     check_name(call, &sent)?;
     defaults::apply_defaults(&call.kind, &mut sent);
+
     let finalizers = sent.get("spec").and_then(|s| s.get("finalizers")).cloned();
     let version = sent.get("metadata").and_then(|m| m.get("resourceVersion")).cloned();
     change(state, call, |call, old| {
@@ -28,6 +29,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         if !errors.is_empty() {
             return Err(Status::invalid("", &call.kind.kind, call.name(), &errors));
         }
+
         let mut object = old.clone();
         match finalizers.as_ref().and_then(Value::as_array).filter(|l| !l.is_empty()) {
             Some(list) => object["spec"]["finalizers"] = Value::Array(list.clone()),

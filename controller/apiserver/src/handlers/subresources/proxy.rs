@@ -61,16 +61,16 @@ pub async fn handle(state: &State, call: &Call, request: Request<Body>) -> Resul
     let path = request.uri().path();
     let before = if call.info.namespace.is_empty() { 5 } else { 7 };
     let (base, rest) = split(path, before).ok_or_else(Status::no_such_resource)?;
-    let door = proxy_target(state, call).await?;
+    let target = proxy_target(state, call).await?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if rest.is_empty() && is_read && !relay::is_upgrade(&request) {
         return redirect(request.uri());
     }
-    let links = LinkRewriter::new(base, host(&request), &door.host);
+    let links = LinkRewriter::new(base, host(&request), &target.host);
     let mut onward = onward(&request, rest)?;
     let (parts, body) = request.into_parts();
     *onward.extensions_mut() = parts.extensions;
-    let connection = connect(state, &door).await?;
+    let connection = connect(state, &target).await?;
     let response = relay::exchange(connection, onward.map(|()| body)).await.map_err(relay::unreachable)?;
     Ok(finish(response, links))
 }

@@ -30,6 +30,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     for key in ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta::unset(&mut review, key);
     }
+
     // A rules review has no managed fields.
     if call.kind.kind != "SelfSubjectRulesReview" {
         let kind = call.kind.clone();
@@ -39,6 +40,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     if review.get("metadata").is_none_or(Value::is_null) {
         review["metadata"] = json!({});
     }
+
     let status = match call.kind.kind.as_str() {
         "SelfSubjectReview" => {
             meta::set(&mut review, "creationTimestamp", meta::format_time(state.now()));
@@ -60,6 +62,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
             access(state, &subject(&review), &attributes(&review)).await?
         }
     };
+
     let mut ordered = Map::new();
     for key in ["kind", "apiVersion", "metadata", "spec"] {
         if let Some(value) = review.get(key) {
@@ -107,7 +110,7 @@ fn field_selector(resource: &Value) -> FieldSelector {
     let selector = FieldSelector::read(meta::str_at(resource, &["fieldSelector", "rawSelector"])).unwrap_or_default();
     meta::list_at(resource, &["fieldSelector", "requirements"]).iter().fold(selector, |selector, term| {
         match (meta::str_at(term, &["operator"]), meta::list_at(term, &["values"])) {
-            ("In", [one]) => selector.and(meta::str_at(term, &["key"]), one.as_str().unwrap_or_default()),
+            ("In", [value]) => selector.and(meta::str_at(term, &["key"]), value.as_str().unwrap_or_default()),
             _ => selector,
         }
     })
@@ -144,7 +147,7 @@ async fn rules_review(state: &State, call: &Call, review: &Value) -> Result<Valu
     }
     state.authorizer.policy.refresh(&state.store).await?;
     let (rules, mut problems) = state.authorizer.policy.first_rules_for(&call.user, namespace, RULES_BYTES_MAX);
-    if state.authorizer.authorizers.now().iter().any(|one| matches!(one, Authorizer::Webhook(_))) {
+    if state.authorizer.authorizers.now().iter().any(|authorizer| matches!(authorizer, Authorizer::Webhook(_))) {
         problems.push("webhook authorizer does not support user rule resolution".into());
     }
     let (paths, resources): (Vec<&Rule>, Vec<&Rule>) = rules.iter().partition(|r| !r.non_resource_urls.is_empty());
@@ -160,15 +163,16 @@ async fn token_review(state: &State, review: &Value) -> Result<Value, Status> {
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    let asked: Vec<String> =
+
+    let requested: Vec<String> =
         meta::list_at(review, &["spec", "audiences"]).iter().filter_map(Value::as_str).map(String::from).collect();
-    let asked = if asked.is_empty() { default_audiences(&state.authenticator) } else { asked };
+    let requested = if requested.is_empty() { default_audiences(&state.authenticator) } else { requested };
     Ok(match user_of_token(&state.authenticator, token).await? {
         Some((user, audiences)) => {
-            let shared: Vec<&String> = asked.iter().filter(|a| audiences.contains(a)).collect();
+            let shared: Vec<&String> = requested.iter().filter(|a| audiences.contains(a)).collect();
             if shared.is_empty() {
                 let error = format!(
-                    "[invalid bearer token, token audiences {audiences:?} is invalid for the target audiences {asked:?}]"
+                    "[invalid bearer token, token audiences {audiences:?} is invalid for the target audiences {requested:?}]"
                 );
                 json!({"user": {}, "error": error})
             } else {
@@ -181,11 +185,11 @@ async fn token_review(state: &State, review: &Value) -> Result<Value, Status> {
 
 /// The error message for a rejected token.
 fn token_error(state: &State, token: &str) -> String {
-    let why = match state.config.tokens.verify(token, state.now().as_second()) {
+    let reason = match state.config.tokens.verify(token, state.now().as_second()) {
         _ if !state.config.tokens.is_own_issuer(token) => return "invalid bearer token".into(),
         // The signature and expiry are valid, so its account or bound object was deleted.
         Ok(_) => "service account token has been invalidated".to_string(),
         Err(error) => error.to_string(),
     };
-    format!("[invalid bearer token, {why}]")
+    format!("[invalid bearer token, {reason}]")
 }

@@ -23,13 +23,14 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let paths = ScalePaths::of(&call.kind);
     if call.info.verb == "get" {
         let found = state.must_read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
-        let found = convert::one(&state.converter, &call.kind, found).await?.decode();
+        let found = convert::object_to_kind(&state.converter, &call.kind, found).await?.decode();
         if !call.kind.is_builtin() && at(&found, &paths.replicas).is_none() {
             let path = paths.replicas.join(".");
             return Err(Status::internal_error(format!("the spec replicas field \".{path}\" does not exist")));
         }
         return Ok(Reply::Value { code: 200, value: scale_of(&paths, &found) });
     }
+
     let scale_kind = call.endpoint_kind()?;
     let patch = match call.info.verb.as_str() {
         "patch" => Some(Document::read(call)?),
@@ -45,9 +46,11 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
             Some(sent)
         }
     };
+
     if let Some(Document::Apply(applied)) = &patch {
         patch::check_applied(call, &scale_kind, applied)?;
     }
+
     let reply = change(state, call, |call, old| {
         if let Some(Document::Apply(applied)) = &patch {
             return applied_to(call, &scale_kind, &paths, old, applied, state.now());
@@ -59,6 +62,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         };
         // A custom resource's own schema validates the replica count.
         let replicas = if call.kind.is_builtin() { replicas_of(call, &scale)? } else { requested_replicas(&scale) };
+
         let mut object = old.clone();
         match meta::resource_version(&scale) {
             "" => meta::unset(&mut object, "resourceVersion"),
@@ -71,9 +75,10 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         Ok(Changed { object, tracked: false })
     })
     .await?;
+
     match reply {
         Reply::Object { object, kind, .. } => {
-            let object = convert::one(&state.converter, &kind, object).await?.decode();
+            let object = convert::object_to_kind(&state.converter, &kind, object).await?.decode();
             Ok(Reply::Value { code: 200, value: scale_of(&paths, &object) })
         }
         other => Ok(other),
@@ -107,11 +112,13 @@ fn applied_to(
     if !version.is_empty() && version != meta::resource_version(old) {
         return Err(call.conflict(call.name(), Status::MODIFIED));
     }
+
     let mut scale = scale_of(paths, old);
     meta::set(&mut scale, "managedFields", scale_managers::of_scale(&call.kind, &paths.replicas, old));
     let manager = call.manager();
     let force = call.query.flag("force");
     let scale = apply::apply(kind, schema, Some(&scale), applied, &manager, force, "scale", now)?;
+
     let mut object = old.clone();
     set(&mut object, &paths.replicas, json!(replicas_of(call, &scale)?));
     meta::set(&mut object, "managedFields", scale_managers::of_object(&call.kind, &paths.replicas, old, &scale));

@@ -59,14 +59,18 @@ pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) ->
             out.extend(without(entry, path));
         }
     }
+
     out.extend(taken.into_iter().map(|entry| {
         let mut entry = entry.clone();
         entry["apiVersion"] = json!(kind.api_version());
         entry["fieldsV1"] = only(path);
         // Entries written through a Scale have no timestamp.
-        entry.as_object_mut().map(|map| map.shift_remove("time"));
+        if let Some(map) = entry.as_object_mut() {
+            map.shift_remove("time");
+        }
         entry
     }));
+
     // Stored order: Apply entries first, then by time.
     out.sort_by_key(|e| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string()));
     out

@@ -19,6 +19,7 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
         let upgrade = Upgrade::take(parts, forward::WEBSOCKET, &[forward::PROTOCOL]).await?;
         return forward::start(upgrade, route::PodRoute { nodes: state.dialer.nodes.clone(), node, target }, ports);
     }
+
     let container = container::choose_container(call, &pod)?;
     let stdin = call.query.flag("stdin");
     let stdout = call.query.flag("stdout");
@@ -28,6 +29,7 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
     if !(stdin || stdout || stderr) {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
+
     let target = container::target(&pod, &container);
     let request = match call.info.subresource.as_str() {
         "attach" => NodeRequest::Attach { target, tty, stdin, stdout, stderr },
@@ -39,6 +41,7 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
             NodeRequest::Exec { target, command, tty, stdin, stdout, stderr }
         }
     };
+
     let upgrade = Upgrade::take(parts, remote::WEBSOCKET, remote::SPDY).await?;
     let stream = state.dialer.nodes.open(&node, request).await?;
     let streams = remote::RequestedStreams { stdin, stdout, stderr, tty };

@@ -9,6 +9,7 @@ use crate::components::call::metadata::{self, new_uid};
 use crate::components::call::options;
 use crate::handlers::reply::Reply;
 use crate::handlers::state::State;
+use crate::handlers::verbs::create;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use jiff::SignedDuration;
@@ -30,7 +31,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "CreateOptions")?;
     let kind = call.endpoint_kind()?;
     let mut sent = decode::object_of(call, &kind)?;
-    crate::handlers::verbs::create::check_namespace(call, &mut sent.clone())?;
+    create::check_namespace(call, &mut sent.clone())?;
     defaults::apply_defaults(&kind, &mut sent);
     metadata::track_managed_fields(
         &kind,
@@ -42,35 +43,41 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         state.now(),
     );
     Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut sent).await?;
+
     let namespace = call.namespace().to_string();
     let account = state.must_read(&call.kind, &namespace, call.name(), Consistency::Linearizable).await?.decode();
     let name = meta::name(&account).to_string();
     let account_uid = meta::uid(&account).to_string();
     let seconds = validate(&sent, &name, &account_uid)?;
+
     let bound = sent.get("spec").and_then(|s| s.get("boundObjectRef")).filter(|b| !b.is_null()).cloned();
     let pod = pod_of_node(state, call, bound.as_ref()).await?;
     let driver_audiences = node_volumes::audiences(state, pod.as_ref().unwrap_or(&Value::Null)).await?;
     admission::node::token(&call.user, &name, &sent, pod.as_ref(), &driver_audiences)?;
+
     let audiences = audiences(state, &sent);
     let mut private = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account_uid}});
     if let Some(reference) = &bound {
         bind(state, &namespace, &name, reference, &mut private).await?;
     }
+
     let now = state.now();
     let is_for_pod = private.get("pod").is_some();
-    let extended = seconds == POD_SECONDS && is_for_pod && audiences == default_audiences(&state.authenticator);
-    if extended {
+    let is_extended = seconds == POD_SECONDS && is_for_pod && audiences == default_audiences(&state.authenticator);
+    if is_extended {
         private["warnafter"] = json!(now.as_second() + seconds);
     }
+
     let claims = Claims {
         audiences: &audiences,
         from: now.as_second(),
-        until: now.as_second() + if extended { EXTENDED_SECONDS } else { seconds },
+        until: now.as_second() + if is_extended { EXTENDED_SECONDS } else { seconds },
         namespace: &namespace,
         account: &name,
         private: &private,
     };
     let token = claims.sign(state);
+
     let mut value = json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
@@ -92,8 +99,8 @@ fn validate(sent: &Value, name: &str, account_uid: &str) -> Result<i64, Status> 
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
     }
     if ![account_uid, ""].contains(&meta::uid(sent)) {
-        let why = format!("metadata.uid does not match the UID of the service account ({account_uid})");
-        return Err(Status::conflict("authentication.k8s.io", "TokenRequest", name, &why));
+        let reason = format!("metadata.uid does not match the UID of the service account ({account_uid})");
+        return Err(Status::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
     }
     let seconds = meta::i64_at(sent, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
     if let Some(detail) = duration_error(seconds) {
@@ -192,12 +199,13 @@ async fn bind(
             return Err(Status::bad_request(format!("cannot bind token to object of type {version}, Kind={kind}")));
         }
     };
+
     let found = state.read_key(&keys::object_of("", resource, scope, name), Consistency::Linearizable).await?;
     let object = found.ok_or_else(|| Status::not_found("", resource, name))?.decode();
     if claim == "pod" && meta::str_at(&object, &["spec", "serviceAccountName"]) != account {
-        let on = meta::str_at(&object, &["spec", "serviceAccountName"]);
+        let pod_account = meta::str_at(&object, &["spec", "serviceAccountName"]);
         return Err(Status::bad_request(format!(
-            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name: {on:?}"
+            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name: {pod_account:?}"
         )));
     }
     let actual = meta::uid(&object);
@@ -207,6 +215,7 @@ async fn bind(
         );
         return Err(Status::conflict("", kind, name, &detail));
     }
+
     private[claim] = json!({"name": name, "uid": actual});
     if claim == "pod" {
         let node = meta::str_at(&object, &["spec", "nodeName"]);

@@ -26,6 +26,7 @@ pub async fn handle(state: &State, call: &Call) -> Result<Reply, Status> {
         annotations: Vec::new(),
         audit_body: Default::default(),
     };
+
     let usage = state.usage();
     let now = state.now();
     let to_metrics = |object: &Stored| {
@@ -34,6 +35,7 @@ pub async fn handle(state: &State, call: &Call) -> Result<Reply, Status> {
         let bytes = Stored::encode(&metrics, &call.kind.kind, &call.kind.api_version());
         Some(Stored { bytes, revision: object.revision })
     };
+
     let reply = if call.info.verb == "get" {
         read::get(state, &object_call).await?
     } else {

@@ -6,6 +6,7 @@
 
 use crate::components::call::metadata;
 use crate::config::Config;
+use crate::config::environment::Environment;
 use crate::config::service_cidr::ServiceCidr;
 use crate::handlers::state::State;
 use crate::storage::encode::Stored;
@@ -136,20 +137,30 @@ pub async fn claim(
     if !kind.is("", "Service") {
         return Ok(AllocationChanges::default());
     }
+
     let before = old.map(allocated_keys).unwrap_or_default();
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
     let name = meta::name(new).to_string();
     let reject = |error: FieldError| Status::invalid("", "Service", &name, &[error]);
     let service_type = meta::str_at(new, &["spec", "type"]).to_string();
+
     let ranges = state.service_ranges.known(&state.config.service_cidrs());
-    check_external_ips(&ranges, new, old).map_or(Ok(()), |error| Err(reject(error)))?;
-    if service_type != "ExternalName" {
-        assign_addresses(state, new, &before).await?.map_or(Ok(()), |error| Err(reject(error)))?;
+    if let Some(error) = check_external_ips(&ranges, new, old) {
+        return Err(reject(error));
     }
+    if service_type != "ExternalName"
+        && let Some(error) = assign_addresses(state, new, &before).await?
+    {
+        return Err(reject(error));
+    }
+
     let wants_ports = service_type == "NodePort"
         || service_type == "LoadBalancer"
             && meta::at(new, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
-    assign_ports(state, new, &before, wants_ports).await?.map_or(Ok(()), |error| Err(reject(error)))?;
+    if let Some(error) = assign_ports(state, new, &before, wants_ports).await? {
+        return Err(reject(error));
+    }
+
     let after = allocated_keys(new);
     let take = after
         .iter()
@@ -200,6 +211,7 @@ async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> 
     if meta::str_at(new, &["spec", "clusterIP"]) == "None" {
         return Ok(None);
     }
+
     for (index, family) in meta::list_at(new, &["spec", "ipFamilies"]).iter().enumerate() {
         let Some(wanted) = ips.get(index).and_then(Value::as_str) else {
             ips.push(any_address(state, family).await?.to_string().into());
@@ -213,6 +225,7 @@ async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> 
             )));
         }
     }
+
     new["spec"]["clusterIP"] = json!(ips.first());
     new["spec"]["clusterIPs"] = ips.into();
     Ok(None)
@@ -235,17 +248,19 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
 
 /// The reason why a Service cannot have the IP it requests, if any.
 async fn unavailable_reason(state: &State, wanted: &str, before: &[String]) -> Result<Option<String>, Status> {
-    let elsewhere = Ok(Some("the provided network does not match the current range".to_owned()));
-    let Ok(ip) = wanted.parse::<IpAddr>() else { return elsewhere };
+    let out_of_range = Ok(Some("the provided network does not match the current range".to_owned()));
+    let Ok(ip) = wanted.parse::<IpAddr>() else { return out_of_range };
     if before.contains(&address_key(&ip.to_string())) {
         return Ok(None);
     }
-    let own = state.config.service_cidrs();
-    let mut ranges = state.service_ranges.allocatable(&own);
+
+    let configured = state.config.service_cidrs();
+    let mut ranges = state.service_ranges.allocatable(&configured);
     if !ranges.iter().any(|range| range.offset(ip).is_some()) {
-        ranges = state.service_ranges.fresh(&own, &state.store).await?;
+        ranges = state.service_ranges.fresh(&configured, &state.store).await?;
     }
-    let Some(range) = ranges.iter().find(|range| range.offset(ip).is_some()) else { return elsewhere };
+    let Some(range) = ranges.iter().find(|range| range.offset(ip).is_some()) else { return out_of_range };
+
     // IPv6 has no broadcast address.
     let is_inner = |range: &ServiceCidr| {
         range.offset(ip).is_some_and(|at| at != 0 && (ip.is_ipv6() || at != u128::from(range.size() - 1)))
@@ -255,9 +270,9 @@ async fn unavailable_reason(state: &State, wanted: &str, before: &[String]) -> R
             "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}"
         )));
     }
-    Ok(is_taken(state, &ip.to_string(), Consistency::Linearizable)
-        .await?
-        .then(|| "provided IP is already allocated".to_owned()))
+
+    let is_allocated = is_taken(state, &ip.to_string(), Consistency::Linearizable).await?;
+    Ok(is_allocated.then(|| "provided IP is already allocated".to_owned()))
 }
 
 /// Size of the static band: the lowest IPs, allocated last because users pick fixed IPs there (as upstream).
@@ -272,7 +287,7 @@ fn dynamic_band(cidr: ServiceCidr) -> (u32, u32) {
 }
 
 /// Picks a random range, weighted by size.
-fn pick_range(ranges: &[ServiceCidr], outside: &crate::config::environment::Environment) -> Option<ServiceCidr> {
+fn pick_range(ranges: &[ServiceCidr], outside: &Environment) -> Option<ServiceCidr> {
     if let [only] = ranges {
         return Some(*only);
     }
@@ -313,18 +328,19 @@ async fn assign_ports(
     wanted: bool,
 ) -> Result<AllocationError, Status> {
     let (low, high) = state.config.node_port_range;
-    let mut mine: Vec<i64> = Vec::new();
+    let mut reserved: Vec<i64> = Vec::new();
     let mut ports = meta::list_at(new, &["spec", "ports"]).to_vec();
+
     // Reserve explicitly requested ports first, so that random allocation avoids them.
-    let named = ports
+    let requested = ports
         .iter()
         .enumerate()
         .map(|(index, port)| (format!("spec.ports[{index}].nodePort"), meta::i64_at(port, &["nodePort"])));
     let health = ("spec.healthCheckNodePort".to_owned(), meta::i64_at(new, &["spec", "healthCheckNodePort"]));
-    for (field, number) in named.chain([health]).collect::<Vec<_>>() {
+    for (field, number) in requested.chain([health]).collect::<Vec<_>>() {
         let Some(number) = number.filter(|n| *n != 0) else { continue };
-        if before.contains(&port_key(number)) || mine.contains(&number) {
-            mine.push(number);
+        if before.contains(&port_key(number)) || reserved.contains(&number) {
+            reserved.push(number);
             continue;
         }
         if number < i64::from(low) || number > i64::from(high) {
@@ -334,8 +350,9 @@ async fn assign_ports(
         if state.read_key(&port_key(number), Consistency::Linearizable).await?.is_some() {
             return Ok(Some(FieldError::invalid(field, number, "provided port is already allocated")));
         }
-        mine.push(number);
+        reserved.push(number);
     }
+
     if wanted {
         for index in 0..ports.len() {
             if meta::i64_at(&ports[index], &["nodePort"]).unwrap_or(0) != 0 {
@@ -347,34 +364,35 @@ async fn assign_ports(
                 .find(|p| p["port"] == ports[index]["port"] && p["nodePort"].as_i64().is_some_and(|n| n != 0));
             let number = match twin.and_then(|t| t["nodePort"].as_i64()) {
                 Some(number) => number,
-                None => free_port(&state.config, state, &mine).await?,
+                None => free_port(&state.config, state, &reserved).await?,
             };
-            mine.push(number);
+            reserved.push(number);
             ports[index]["nodePort"] = json!(number);
         }
     }
     if !ports.is_empty() {
         new["spec"]["ports"] = Value::Array(ports);
     }
-    let local = meta::str_at(new, &["spec", "externalTrafficPolicy"]) == "Local";
-    let balanced = meta::str_at(new, &["spec", "type"]) == "LoadBalancer";
-    if local && balanced && meta::i64_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0 {
-        new["spec"]["healthCheckNodePort"] = json!(free_port(&state.config, state, &mine).await?);
+
+    let is_local = meta::str_at(new, &["spec", "externalTrafficPolicy"]) == "Local";
+    let is_load_balancer = meta::str_at(new, &["spec", "type"]) == "LoadBalancer";
+    if is_local && is_load_balancer && meta::i64_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0 {
+        new["spec"]["healthCheckNodePort"] = json!(free_port(&state.config, state, &reserved).await?);
     }
     Ok(None)
 }
 
-async fn free_port(config: &Config, state: &State, mine: &[i64]) -> Result<i64, Status> {
+async fn free_port(config: &Config, state: &State, reserved: &[i64]) -> Result<i64, Status> {
     let (low, high) = config.node_port_range;
     for _ in 0..RANDOM_ATTEMPTS_MAX {
         let port = i64::from(config.outside.between(u32::from(low), u32::from(high)));
-        if !mine.contains(&port) && state.read_key(&port_key(port), Consistency::Local).await?.is_none() {
+        if !reserved.contains(&port) && state.read_key(&port_key(port), Consistency::Local).await?.is_none() {
             return Ok(port);
         }
     }
     let taken = state.scan(PORTS).await?;
     let is_taken = |port: i64| taken.kvs.iter().any(|kv| kv.key == port_key(port).as_bytes());
-    let free = (i64::from(low)..=i64::from(high)).find(|p| !mine.contains(p) && !is_taken(*p));
+    let free = (i64::from(low)..=i64::from(high)).find(|p| !reserved.contains(p) && !is_taken(*p));
     free.ok_or_else(|| Status::internal_error(format!("failed to allocate a nodePort: range {low}-{high} is full")))
 }
 

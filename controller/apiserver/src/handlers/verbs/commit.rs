@@ -60,6 +60,7 @@ pub async fn commit(state: &State, write: Write) -> Result<Committed, Status> {
         success.push(Op::put(put.key.clone().into_bytes(), put.value.clone()));
     }
     success.extend(write.claims.release.iter().map(|key| Op::delete(key.clone().into_bytes())));
+
     let txn = Txn { compare, success, failure: Vec::new(), fence: write.fence };
     let response = match state.store.txn(txn.clone()).await {
         Err(Error::Store(skiff_store::Error::NoSpace))
@@ -69,6 +70,7 @@ pub async fn commit(state: &State, write: Write) -> Result<Committed, Status> {
         }
         response => response,
     };
+
     let response = response.map_err(store_status)?;
     if !response.succeeded {
         return Ok(Committed::Raced);

@@ -91,10 +91,12 @@ impl Draft {
                 now,
             );
         }
+
         let guards = guards(state, call).await?;
         let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
         admission.mutate(&mut object).await?;
         check_namespace(call, &mut object)?;
+
         let has_resource_version = !matches!(meta::resource_version(&object), "" | "0");
         metadata::stamp_new(&mut object, &state.config.outside, now);
         let is_generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
@@ -124,15 +126,18 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_reviewed
     strategy::prepare_for_create(&kind, object);
     let errors = validate::create(&kind, object);
     super::validation::finish(state, call, object, None, errors).await?;
+
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
     admission.validate(object).await?;
     if !is_reviewed {
         admission.call_validating_webhooks(object).await?;
     }
+
     let claims = allocation::claim(state, &kind, object, None).await?;
     let also = admission::quota::charge(state, call, object, None).await?;
     call.add_write_warnings(object, None);
     admission::host_claims::stamp(state, call, object, None).await?;
+
     Ok(Write {
         key: keys::object(&kind, call.key_namespace(), meta::name(object)),
         expected: 0,
@@ -151,6 +156,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
     let mut attempt = 0;
     draft.generate_name(state);
     let mut is_reviewed = false;
+
     loop {
         attempt += 1;
         let mut object = draft.object.clone();
@@ -160,6 +166,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
         let name = &meta::name(&object).to_owned();
         // Freed before the wait, so that the next request reuses the memory while it is in the CPU's cache.
         drop(object);
+
         if call.dry_run() {
             if let Some(existing) = state.read_key(&key, Consistency::Linearizable).await? {
                 return Err(exists(call, name, &existing));
@@ -170,11 +177,13 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
         if draft.has_resource_version {
             return Err(Status::generic("resourceVersion should not be set on objects to be created"));
         }
+
         write.guards.clone_from(&draft.guards);
         let attempts_max = if write.also.is_empty() { ATTEMPTS_MAX } else { QUOTA_ATTEMPTS_MAX };
         if let Committed::Done(object) = commit(state, write).await? {
             return Ok(Reply::Object { code: 201, kind, object });
         }
+
         match state.read_key(&key, Consistency::Linearizable).await? {
             Some(existing) if !draft.is_generated => return Err(exists(call, name, &existing)),
             _ if attempt >= attempts_max => {
@@ -187,6 +196,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
             // An IP collided, or the namespace or its quota changed. Retry with the same name.
             None => {}
         }
+
         // The CRD may have changed during the webhook calls.
         if !call.kind.is_builtin() {
             state.definitions.reach(&state.store).await?;

@@ -55,10 +55,11 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
     if kind.rules.deletion() == Deletion::AfterContents {
         return plan_emptied(kind, object, new, now);
     }
-    let marked = meta::is_being_deleted(object);
+
+    let is_marked = meta::is_being_deleted(object);
     let old_grace = meta::i64_at(object, &["metadata", "deletionGracePeriodSeconds"]);
     let mut grace = strategy::grace_period(kind, object, options.grace_seconds);
-    if let (true, Some(old)) = (marked, old_grace) {
+    if is_marked && let Some(old) = old_grace {
         // A repeated delete can only shorten the grace period.
         grace = if options.grace_seconds.is_some() { grace.min(old) } else { old };
     }
@@ -66,8 +67,9 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
         Some((at, old)) => meta::seconds_after(meta::seconds_after(at, old.saturating_neg()), grace),
         None => meta::seconds_after(now, grace),
     };
-    let free = finalizers.is_empty() || skiff_types::bug!("finalizers_ignored");
-    if grace == 0 && free && (marked || kind.rules.deletion() != Deletion::Graceful) {
+
+    let is_unblocked = finalizers.is_empty() || skiff_types::bug!("finalizers_ignored");
+    if grace == 0 && is_unblocked && (is_marked || kind.rules.deletion() != Deletion::Graceful) {
         let mut last = object.clone();
         if old_grace.is_some_and(|old| old > 0) {
             meta::set(&mut last, "deletionTimestamp", meta::format_time(until(0)));
@@ -75,7 +77,8 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
         }
         return Step::Remove(last);
     }
-    if marked && old_grace.unwrap_or(0) == grace {
+
+    if is_marked && old_grace.unwrap_or(0) == grace {
         return if new == *object { Step::Stay } else { Step::Mark(new) };
     }
     meta::set(&mut new, "deletionTimestamp", meta::format_time(until(grace)));
@@ -187,7 +190,8 @@ pub async fn delete_one(
                 options.resource_version = None;
                 checks = if checks == DeleteAdmission::Full { DeleteAdmission::RulesOnly } else { checks };
                 meta::set(&mut new, "resourceVersion", stored.revision.to_string());
-                (just_marked, marked) = (Some((new, stored.clone())), Some(stored));
+                just_marked = Some((new, stored.clone()));
+                marked = Some(stored);
             }
             Committed::Done(stored) => return Ok(Reply::ok(&kind, stored)),
             Committed::Raced => {}
@@ -228,6 +232,7 @@ fn check_preconditions(kind: &Kind, name: &str, object: &Value, options: &Delete
             meta::uid(object)
         ));
     }
+
     if let Some(version) = &options.resource_version
         && version != meta::resource_version(object)
     {
@@ -246,27 +251,24 @@ pub async fn delete_collection(state: &State, call: &mut Call) -> Result<Reply, 
         return Err(Status::internal_error("list returned an unexpected response type"));
     };
     let list = list.decrypt()?;
-    let mut gone = Vec::new();
-    let prefix_kind = call.kind.clone();
+
+    let mut deleted = Vec::new();
+    let kind = call.kind.clone();
     for item in &list.items {
         let object = item.decode();
         let name = meta::name(&object).to_string();
         call.info.namespace = meta::namespace(&object).to_string();
         match delete_one(state, call, &name, &options, DeleteAdmission::Full).await {
-            Ok(Reply::Object { object, .. }) => gone.push(object),
-            Ok(_) => gone.push(item.clone()),
+            Ok(Reply::Object { object, .. }) => deleted.push(object),
+            Ok(_) => deleted.push(item.clone()),
             Err(status) if status.code() == 404 => {}
             Err(status) => return Err(status),
         }
     }
-    let gone = List {
-        kind: prefix_kind,
-        items: gone,
-        revision: list.revision,
-        continue_token: String::new(),
-        remaining: None,
-    };
-    Ok(Reply::List(gone.into()))
+
+    let deleted =
+        List { kind, items: deleted, revision: list.revision, continue_token: String::new(), remaining: None };
+    Ok(Reply::List(deleted.into()))
 }
 
 #[cfg(test)]

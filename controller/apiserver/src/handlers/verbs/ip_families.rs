@@ -73,24 +73,25 @@ impl IpFamilySpec {
         let mut errors = Vec::new();
         let mut policy = |detail: &str| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &*self.policy, detail));
         if self.policy == SINGLE && self.families.len() > 1 {
-            let what = if self.ips.len() > 1 { "cluster IPs" } else { "IP families" };
-            policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"));
+            let subject = if self.ips.len() > 1 { "cluster IPs" } else { "IP families" };
+            policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {subject} are specified"));
         } else if self.policy == REQUIRE && known.len() < 2 {
             policy("this cluster is not configured for dual-stack services");
         }
-        for (index, family) in
-            self.families.iter().enumerate().filter(|(_, one)| !known.iter().any(|known| *one == known))
-        {
+
+        let is_unknown = |family: &Value| !known.iter().any(|known| family == known);
+        for (index, family) in self.families.iter().enumerate().filter(|(_, family)| is_unknown(family)) {
             errors.push(FieldError::invalid(
                 format!("spec.ipFamilies[{index}]"),
                 family.clone(),
                 "not configured on this cluster",
             ));
         }
+
         let mut ips = |detail: &str| errors.push(FieldError::invalid("spec.clusterIPs", json!(self.ips), detail));
-        if matches!(&self.ips[..], [one, other] if family_of(one) == family_of(other)) {
+        if matches!(&self.ips[..], [first, second] if family_of(first) == family_of(second)) {
             ips("may specify no more than one IP for each IP family");
-        } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(now, before)| now != before) {
+        } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(current, before)| current != before) {
             ips("may not change once set");
         }
         errors
@@ -103,33 +104,37 @@ fn family_of(ip: &Value) -> Option<&'static str> {
 
 fn complete(cluster: &[&str], service: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
     // A headless Service without a selector may point anywhere.
-    let is_free = meta::str_at(service, &["spec", "clusterIP"]) == "None"
+    let is_unconstrained = meta::str_at(service, &["spec", "clusterIP"]) == "None"
         && meta::map_at(service, &["spec", "selector"]).is_none_or(|selector| selector.is_empty());
-    let further = ["IPv4", "IPv6"].into_iter().filter(|family| is_free && !cluster.contains(family));
+    let further = ["IPv4", "IPv6"].into_iter().filter(|family| is_unconstrained && !cluster.contains(family));
     let known: Vec<&str> = cluster.iter().copied().chain(further).collect();
-    let mut now = IpFamilySpec::of(service);
+
+    let mut wanted = IpFamilySpec::of(service);
     let old = old.map(IpFamilySpec::of).unwrap_or_default();
-    now.inherit(&old);
-    if now.policy.is_empty() {
-        now.policy = if is_free && now.families.len() != 1 { REQUIRE } else { SINGLE }.into();
+    wanted.inherit(&old);
+    if wanted.policy.is_empty() {
+        wanted.policy = if is_unconstrained && wanted.families.len() != 1 { REQUIRE } else { SINGLE }.into();
     }
+
     // Unchanged settings stay valid even if the cluster's families changed.
-    if now != old {
-        now.families.extend(now.ips.iter().skip(now.families.len()).filter_map(family_of).map(Value::from));
-        let errors = now.errors(&known, &old);
+    if wanted != old {
+        wanted.families.extend(wanted.ips.iter().skip(wanted.families.len()).filter_map(family_of).map(Value::from));
+        let errors = wanted.errors(&known, &old);
         if !errors.is_empty() {
             return errors;
         }
         for family in known.into_iter().map(Value::from) {
-            if now.families.is_empty() || now.policy != SINGLE && !now.families.contains(&family) {
-                now.families.push(family);
+            if wanted.families.is_empty() || wanted.policy != SINGLE && !wanted.families.contains(&family) {
+                wanted.families.push(family);
             }
         }
     }
+
     let spec = &mut service["spec"];
-    (spec["ipFamilyPolicy"], spec["ipFamilies"]) = (now.policy.into(), now.families.into());
-    if !now.ips.is_empty() {
-        spec["clusterIPs"] = now.ips.into();
+    spec["ipFamilyPolicy"] = wanted.policy.into();
+    spec["ipFamilies"] = wanted.families.into();
+    if !wanted.ips.is_empty() {
+        spec["clusterIPs"] = wanted.ips.into();
     }
     Vec::new()
 }

@@ -40,24 +40,25 @@ impl Document {
         let Body::Raw { bytes, media } = &call.body else {
             return Err(Status::unsupported_media_type(ACCEPTED));
         };
-        let decoded = |problem: String| Status::bad_request(format!("error decoding patch: {problem}"));
+        let decode_error = |problem: String| Status::bad_request(format!("error decoding patch: {problem}"));
         let map = |bytes: &Bytes| -> Result<Value, Status> {
-            let value = document::json(bytes).map_err(decoded)?.value;
+            let value = document::json(bytes).map_err(decode_error)?.value;
             match value {
                 Value::Null => Err(Status::bad_request("Invalid JSON Patch")),
                 Value::Object(_) => Ok(value),
-                other => Err(decoded(format!(
+                other => Err(decode_error(format!(
                     "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
                     json_type(&other)
                 ))),
             }
         };
+
         match media.as_str() {
             JSON => {
-                let value = document::json(bytes).map_err(decoded)?.value;
+                let value = document::json(bytes).map_err(decode_error)?.value;
                 if !value.is_array() {
                     let found = json_type(&value);
-                    return Err(decoded(format!(
+                    return Err(decode_error(format!(
                         "json: cannot unmarshal {found} into Go value of type []handlers.jsonPatchOp"
                     )));
                 }
@@ -123,15 +124,17 @@ pub async fn patch(state: &State, call: &mut Call) -> Result<Reply, Status> {
 pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
     let mut patched = document.patched(kind, old)?;
     size::check(&patched, Some(old))?;
-    let invalid = |why: String| {
+
+    let invalid = |reason: String| {
         let text = match document {
             Document::Strategic(value) => go_map(value),
             // Recompute the unpruned result for this rare error, rather than cloning it on every write.
             _ => document.patched(kind, old).unwrap_or_default().to_string(),
         };
-        let error = FieldError::invalid("patch", text, why);
+        let error = FieldError::invalid("patch", text, reason);
         Status::invalid("", "", "", &[error])
     };
+
     if patched.get("apiVersion").is_none_or(|version| version == "") {
         check_name(call, &patched)?;
         return Err(Status::bad_request("the patch removes apiVersion"));
@@ -144,16 +147,18 @@ pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Doc
     // Upstream still converts from beta versions that it no longer serves, so old patch files keep working.
     let is_beta = kind.is_builtin() && meta::api_version(&patched).contains("beta");
     if is_other("kind", &kind.kind) || (is_other("apiVersion", &kind.api_version()) && !is_beta) {
-        let why = format!(
+        let reason = format!(
             "no kind {:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
             meta::kind(&patched),
             meta::api_version(&patched)
         );
-        return Err(invalid(why));
+        return Err(invalid(reason));
     }
+
     let mut problems = Vec::new();
     decode::clean(&mut patched, kind, old, &mut problems).map_err(invalid)?;
     decode::report_problems(call, &problems, |all| invalid(format!("strict decoding error: {all}")))?;
+
     check_name(call, &patched)?;
     create::check_namespace(call, &mut patched)?;
     defaults::apply_to_changes(kind, &mut patched, old);
@@ -184,6 +189,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
     let Some(schema) = kind.schema() else {
         return Err(Status::internal_error(format!("{} has no schema to apply by", kind.kind)));
     };
+
     if FieldValidation::of(call) != FieldValidation::Ignore
         && let Body::Raw { bytes, .. } = &call.body
     {
@@ -193,6 +199,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
             Status::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: {all}"))
         })?;
     }
+
     let manager = call.manager();
     let force = call.query.flag("force");
     let subresource = call.info.subresource.clone();
@@ -208,6 +215,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
             );
             return Err(call.conflict(call.name(), &detail));
         }
+
         create::authorize_create(state, call).await?;
         check_name(call, &applied)?;
         meta::unset(&mut applied, "resourceVersion");
@@ -217,6 +225,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
         defaults::apply_defaults(&kind, &mut object);
         return create::insert(state, call, object, false).await;
     }
+
     change(state, call, |call, old| {
         let kind = call.kind.clone();
         if !meta::resource_version(&applied).is_empty()
@@ -224,6 +233,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
         {
             return Err(call.conflict(call.name(), Status::MODIFIED));
         }
+
         let now = state.now();
         let mut object = apply::apply(&kind, schema, Some(old), &applied, &manager, force, &subresource, now)?;
         check_values(schema, &skiff_api::schema::changes(&object, old))?;
@@ -236,7 +246,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
 
 /// Checks value formats, such as quantities, which the merge treats as plain strings.
 fn check_values(schema: &TypeDef, object: &Value) -> Result<(), Status> {
-    let invalid = |(path, why): (String, String)| Status::bad_request(format!("error decoding {path}: {why}"));
+    let invalid = |(path, reason): (String, String)| Status::bad_request(format!("error decoding {path}: {reason}"));
     schema.type_error_at(object).map_or(Ok(()), |found| Err(invalid(found)))
 }
 

@@ -49,6 +49,7 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
     if selection.needs_conversion() {
         limit = 0;
     }
+
     let version = parse_version(call.query.text("resourceVersion"))?;
     let token = match call.query.text("continue") {
         "" => None,
@@ -57,6 +58,7 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
         }
         text => Some(ContinueToken::decode(text).map_err(Status::bad_request)?),
     };
+
     let exact = call.query.text("resourceVersionMatch") == "Exact"
         || limit > 0 && call.query.text("resourceVersionMatch").is_empty() && version.is_some_and(|v| v != 0);
     // At which revision to read, and how fresh "latest" has to be.
@@ -68,19 +70,21 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
         }
         (None, _) => (0, freshness(state, call.query.text("resourceVersion")).await?),
     };
+
     if revision == 0
         && token.is_none()
         && let Some(listed) = pick_list(state, call, &selection, limit, fresh).await?
     {
         return Ok(Reply::List(listed));
     }
+
     let page = Page { selection: &selection, limit, revision, fresh, token };
     let mut list = read_list(state, call, &page).await?;
     if selection.needs_conversion() {
-        let mut open = list.decrypt()?;
-        open.items = convert::to_kind(&state.converter, &call.kind, open.items).await?;
-        open.items.retain(|item| selection.has_fields(item));
-        list = open.into();
+        let mut decrypted = list.decrypt()?;
+        decrypted.items = convert::to_kind(&state.converter, &call.kind, decrypted.items).await?;
+        decrypted.items.retain(|item| selection.has_fields(item));
+        list = decrypted.into();
     }
     Ok(Reply::List(list))
 }
@@ -99,12 +103,14 @@ async fn pick_list(
     let Some((picked, at)) = state.selector_cache.pick(&state.store, &call.kinds, &query, fresh).await else {
         return Ok(None);
     };
+
     let mut matching_keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
     matching_keys.retain(|key| selection.key_matches(key.as_bytes()));
     let more = limit > 0 && matching_keys.len() > limit;
     if more {
         matching_keys.truncate(limit);
     }
+
     let mut pairs = Vec::with_capacity(matching_keys.len());
     // Read in batches, so that writers are not blocked for long.
     for part in matching_keys.chunks(CHUNK) {
@@ -114,6 +120,7 @@ async fn pick_list(
             found => pairs.extend(found.map_err(store_status)?),
         }
     }
+
     let continue_token = match pairs.last().filter(|_| more) {
         Some(last) => {
             let key = after(last);
@@ -122,8 +129,11 @@ async fn pick_list(
         }
         None => String::new(),
     };
+
     let mut items = RawItems::of(&state.store);
-    pairs.iter().for_each(|kv| items.push(kv));
+    for kv in &pairs {
+        items.push(kv);
+    }
     Ok(Some(List { kind: call.kind.clone(), items, revision: at, continue_token, remaining: None }))
 }
 
@@ -180,6 +190,7 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
     if page.token.as_ref().is_some_and(|token| token.is_expired(state.now())) {
         return Err(too_old(page.token.as_ref(), &prefix, &range));
     }
+
     let since = page.since(state);
     // The start of this page, where the client resumes if the revision is compacted.
     let page_start = range.clone();
@@ -193,6 +204,7 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
             serializable: page.fresh == Consistency::Local,
             ..Default::default()
         };
+
         let response = match state.store.range_sealed(request).await {
             Err(ObjectsError::Store(StoreError::Compacted { .. })) => {
                 return Err(too_old(page.token.as_ref(), &prefix, &page_start));
@@ -202,6 +214,7 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
         if at == 0 {
             at = response.revision;
         }
+
         let last_taken = page.take(&response.kvs, &state.store, &mut items)?;
         if last_taken.is_none() && response.more {
             range.start = response.kvs.last().map(after).unwrap_or_default().into();

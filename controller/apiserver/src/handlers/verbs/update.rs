@@ -42,6 +42,7 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     check_name(call, &sent)?;
     create::check_namespace(call, &mut sent)?;
     defaults::apply_to_changes(&call.kind, &mut sent, &stored);
+
     if call.kind.rules.allows_create_on_update() && call.info.subresource.is_empty() {
         let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
         if found.is_none() {
@@ -53,6 +54,7 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
             return create::insert(state, call, sent, true).await;
         }
     }
+
     // Inside the change, so that a missing object is reported as missing.
     change_decoded(state, call, Some((revision, stored)), |call, _| {
         if call.kind.rules.requires_resource_version() && matches!(meta::resource_version(&sent), "" | "0") {
@@ -118,19 +120,21 @@ async fn change_decoded(
             current = state.read_key(&key, Consistency::Linearizable).await?;
         }
         let current = current.ok_or_else(|| call.not_found())?;
+
         let old = match decoded.take().filter(|(revision, _)| *revision == current.revision) {
             Some((_, old)) => old,
-            None => convert::one(&state.converter, &kind, current.clone()).await?.decode(),
+            None => convert::object_to_kind(&state.converter, &kind, current.clone()).await?.decode(),
         };
+
         let outcome = attempt_change(state, call, &key, &current, &old, &mut make).await;
         match outcome {
             Ok(Some(reply)) => return Ok(reply),
             Ok(None) => {}
             // The local read may have been stale, so only return an error that holds for the latest version.
-            Err(_) if fresh == Consistency::Local => {
+            Err(status) if fresh == Consistency::Local => {
                 let latest = state.read_key(&key, Consistency::Linearizable).await?;
                 if latest.as_ref().map(|l| l.revision) == Some(current.revision) {
-                    return Err(outcome.err().unwrap_or_else(Status::unauthorized));
+                    return Err(status);
                 }
             }
             Err(status) => return Err(status),
@@ -150,6 +154,7 @@ pub fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revis
     let name = meta::name(old);
     let uid = meta::uid(new);
     let version = meta::resource_version(new);
+
     // In an update the UID is a precondition. In a patch, changing it is a validation error.
     if call.info.verb == "update" && !uid.is_empty() && uid != meta::uid(old) {
         let detail = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", meta::uid(old));
@@ -206,6 +211,7 @@ async fn attempt_change(
     let kind = call.kind.clone();
     let Changed { object: mut new, tracked } = make(call, old)?;
     check_preconditions(call, &new, old, current.revision)?;
+
     claim_times::remove(&mut new, &kind);
     metadata::dedupe_owners(call, &mut new);
     metadata::preserve_system_fields(&mut new, old);
@@ -223,6 +229,7 @@ async fn attempt_change(
             now,
         );
     }
+
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.mutate(&mut new).await?;
     let errors = prepare(&kind, &subresource, &mut new, old);
@@ -230,15 +237,18 @@ async fn attempt_change(
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
     admission.call_validating_webhooks(&new).await?;
+
     let claims = allocation::claim(state, &kind, &mut new, Some(old)).await?;
     let also = quota::charge(state, call, &new, Some(old)).await?;
     call.add_write_warnings(&new, Some(old));
     apply::restore_times_if_unchanged(old, &mut new);
     host_claims::stamp(state, call, &mut new, Some(current)).await?;
+
     let bytes = convert::to_store(&state.converter, &kind, &new).await?;
     if call.dry_run() {
         return Ok(Some(Reply::ok(&kind, Stored { bytes, revision: current.revision })));
     }
+
     let write = Write { key: key.into(), expected: current.revision, fence: call.fence, ..Default::default() };
     if delete::is_finished(&kind, &new) {
         // The last finalizer is gone: this write is the deletion.
@@ -248,6 +258,7 @@ async fn attempt_change(
             Committed::Raced => None,
         });
     }
+
     // Freed before the wait, so that the next request reuses the memory while it is in the CPU's cache.
     drop(new);
     if is_same(&bytes, &current.bytes) {

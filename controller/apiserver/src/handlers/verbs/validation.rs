@@ -29,13 +29,14 @@ pub async fn finish(
 ) -> Result<(), Status> {
     let kind = call.kind.clone();
     if kind.is("", "Service") && call.info.subresource.is_empty() && !errors.is_empty() {
-        let first = validate::service_addresses(new);
-        if first.is_empty() {
+        let address_errors = validate::service_addresses(new);
+        if address_errors.is_empty() {
             ip_families::assign_families(&state.config, call, new, old)?;
         } else {
-            errors = first;
+            errors = address_errors;
         }
     }
+
     if kind.group == "resource.k8s.io" {
         errors.extend(admin_access(state, call.namespace(), new, old).await?);
     }
@@ -44,8 +45,10 @@ pub async fn finish(
     }
     let is_new_request = old.is_none() && kind.is("certificates.k8s.io", "CertificateSigningRequest");
     if is_new_request && errors.iter().all(|error| error.field != "spec.request") {
-        errors.extend(signing_request(new).err().map(|why| FieldError::invalid_without_value("spec.request", why)));
+        errors
+            .extend(signing_request(new).err().map(|reason| FieldError::invalid_without_value("spec.request", reason)));
     }
+
     if !errors.is_empty() {
         return Err(Status::invalid(&kind.group, &kind.kind, meta::name(old.unwrap_or(new)), &errors));
     }

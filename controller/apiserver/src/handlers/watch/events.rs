@@ -34,6 +34,7 @@ pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Resu
         }
         Some((Ok::<_, Infallible>(Bytes::from(chunk)), (stream, events)))
     });
+
     let media = match output.format {
         Format::Json => "application/json",
         // As upstream, watches do not support YAML.
@@ -106,6 +107,7 @@ impl EventEncoder {
                 out.extend_from_slice(format!("{{\"type\":\"ERROR\",\"object\":{}", status.to_value()).as_bytes());
             }
         }
+
         out.extend_from_slice(b"}\n");
     }
 

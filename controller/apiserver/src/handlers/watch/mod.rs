@@ -103,20 +103,23 @@ pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Statu
     let selection = Selection::parse(call)?;
     let version = parse_version(call.query.text("resourceVersion"))?;
     let wants_initial = call.query.flag("sendInitialEvents");
+
+    let bookmarks = call.query.flag("allowWatchBookmarks");
     let mut options = Options {
-        bookmarks: call.query.flag("allowWatchBookmarks"),
+        bookmarks,
         initial: wants_initial || matches!(version, None | Some(0)) && !call.query.has("sendInitialEvents"),
-        initial_bookmark: wants_initial,
+        initial_bookmark: wants_initial && bookmarks,
         version: version.unwrap_or(0),
         timeout,
     };
-    options.initial_bookmark &= options.bookmarks;
+
     if !options.initial && options.version == 0 {
         // Neither a version nor initial events: the watch starts now.
         let range = selection.range(&call.kind, call.key_namespace());
         let request = RangeRequest { range, limit: 1, keys_only: true, ..Default::default() };
         options.version = state.store.range_sealed(request).await.map_err(store_status)?.revision;
     }
+
     open(state, &call.kind, call.key_namespace(), selection, options).await
 }
 
@@ -162,6 +165,7 @@ pub async fn open(
             ready.push_back(WatchEvent::Bookmark { revision: from, initial_end: true });
         }
     }
+
     let renewals = node_leases::applies(state, kind, namespace).then(|| Renewals {
         state: state.clone(),
         range: range.clone(),
@@ -175,6 +179,7 @@ pub async fn open(
             (None, true)
         }
     };
+
     let now = Instant::now();
     let lifetime =
         options.timeout.unwrap_or_else(|| LIFETIME + Duration::from_secs(rand::random_range(0..LIFETIME.as_secs())));
@@ -219,6 +224,7 @@ impl WatchStream {
             while let Some(state) = self.converter.clone().filter(|_| self.converted == 0 && !self.ready.is_empty()) {
                 self.convert(&state).await;
             }
+
             self.converted = self.converted.saturating_sub(1);
             match self.ready.pop_front() {
                 Some(WatchEvent::Change { change, mut object }) => {
@@ -233,12 +239,14 @@ impl WatchStream {
             if self.failed {
                 return None;
             }
+
             // Checked first, because the timeout below never elapses while other Leases keep changing.
             let due = self.renewals.as_ref().map(|renewals| renewals.due).filter(|_| self.watcher.is_some());
             if due.is_some_and(|due| due <= Instant::now()) {
                 self.queue_renewals().await;
                 continue;
             }
+
             let watcher = self.watcher.as_mut()?;
             let wake = if self.bookmarks { self.deadline.min(self.next_bookmark) } else { self.deadline };
             let next = tokio::select! {
@@ -346,6 +354,7 @@ impl WatchStream {
         });
         let count = first.count();
         let objects = objects.collect();
+
         // Nothing is modified before the webhook responds, which keeps this cancel safe.
         match convert::to_kind(&state.converter, &self.kind, objects).await {
             Ok(objects) => {
@@ -353,7 +362,9 @@ impl WatchStream {
                     WatchEvent::Change { object, .. } => Some(object),
                     _ => None,
                 });
-                changes.zip(objects).for_each(|(old, new)| *old = new);
+                for (old, new) in changes.zip(objects) {
+                    *old = new;
+                }
                 self.converted = count;
                 if self.selection.needs_conversion() {
                     self.select_converted();
@@ -382,7 +393,9 @@ impl WatchStream {
             }
         }
         self.converted = selected.len();
-        selected.into_iter().rev().for_each(|watch_event| self.ready.push_front(watch_event));
+        for watch_event in selected.into_iter().rev() {
+            self.ready.push_front(watch_event);
+        }
     }
 
     fn watch_event(&self, event: &Arc<Event>) -> Option<WatchEvent> {

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// # Errors
 /// The URL and the cause. A URL or a redirect that is not HTTPS is an error.
 pub async fn download(url: &str, ca: &[u8]) -> Result<Vec<u8>, String> {
-    let failed = |why: String| format!("GET {url}: {why}");
+    let failed = |reason: String| format!("GET {url}: {reason}");
     let parsed = Url::parse(url).map_err(|error| failed(error.to_string()))?;
     let tls = trust::client(ca, &Credentials::default()).map_err(failed)?;
     let mut builder = Client::builder().tls_backend_preconfigured(tls).https_only(true).timeout(TIMEOUT);
@@ -24,6 +24,7 @@ pub async fn download(url: &str, ca: &[u8]) -> Result<Vec<u8>, String> {
     if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
         builder = builder.no_proxy();
     }
+
     let fetched = async {
         let mut response = builder.build()?.get(parsed).send().await?.error_for_status()?;
         let mut body = Vec::new();

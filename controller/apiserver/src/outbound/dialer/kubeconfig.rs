@@ -32,13 +32,15 @@ fn parse(text: &str, folder: &Path) -> anyhow::Result<WebhookEndpoint> {
             bail!("users.user.{field} is not supported: use a client certificate or a token");
         }
     }
+
     let server = config.server()?;
     let mut endpoint = WebhookEndpoint::read(&json!({"url": server}))
-        .map_err(|why| anyhow::anyhow!("clusters.cluster.server: {why}"))?;
+        .map_err(|error| anyhow::anyhow!("clusters.cluster.server: {error}"))?;
     endpoint.ca_bundle = config.data(cluster, "certificate-authority")?;
     if let Some(name) = cluster["tls-server-name"].as_str() {
         endpoint.server_name = name.into();
     }
+
     endpoint.credentials.certificate = config.data(user, "client-certificate")?;
     endpoint.credentials.key = config.data(user, "client-key")?;
     endpoint.credentials.token = config.token()?.unwrap_or_default();

@@ -124,6 +124,7 @@ impl Dialer {
                 }
             }
         };
+
         tokio::time::timeout(DIAL_TIMEOUT, connected).await.unwrap_or_else(|_| {
             Err(Status::service_unavailable(format!(
                 "no connection to {destination} within {} s",

@@ -3,6 +3,7 @@
 //! Dropping it drops the stream, and the agent then closes its side.
 
 use crate::protocol::node::{Frame, NodeStream, channel};
+use crate::protocol::stream;
 use bytes::{Buf as _, Bytes};
 use std::io;
 use std::pin::Pin;
@@ -43,8 +44,7 @@ impl AsyncRead for Pipe {
                 Some(Frame { channel: channel::DATA, data }) => self.rest = data,
                 // The agent's final status: the pod was unreachable, or the connection closed.
                 Some(Frame { channel: channel::ERROR, data }) => {
-                    let ended = crate::protocol::stream::parse_final_status(&data)
-                        .map_err(|status| io::Error::other(status.message));
+                    let ended = stream::parse_final_status(&data).map_err(|status| io::Error::other(status.message));
                     return Poll::Ready(ended);
                 }
                 Some(_) => {}

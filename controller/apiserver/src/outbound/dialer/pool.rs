@@ -48,7 +48,6 @@ impl ConnectionPool {
     /// # Errors
     /// Its CA bundle is invalid.
     pub fn tls(&self, endpoint: &WebhookEndpoint) -> Result<Arc<ClientConfig>, String> {
-        let is_first = |state: &mut PoolState| !std::mem::replace(&mut state.is_sweeping, true);
         let (tls, start_sweeper) = self.with(|state| {
             let tls = match state.servers.entry(endpoint.clone()) {
                 Entry::Occupied(mut pooled) => {
@@ -61,8 +60,11 @@ impl ConnectionPool {
                     tls
                 }
             };
-            Ok::<_, String>((tls, is_first(state)))
+            let start_sweeper = !state.is_sweeping;
+            state.is_sweeping = true;
+            Ok::<_, String>((tls, start_sweeper))
         })?;
+
         if start_sweeper {
             tokio::spawn(self.clone().sweep());
         }

@@ -30,30 +30,33 @@ pub struct WebhookError {
     /// The HTTP status, or 503 if there was no response.
     pub code: u16,
     /// The error message, in upstream's wording.
-    pub why: String,
+    pub reason: String,
 }
 
 impl Dialer {
     /// Sends the request and returns the response body.
     pub async fn post(&self, endpoint: &WebhookEndpoint, call: &WebhookRequest) -> Result<Bytes, WebhookError> {
-        let within = Duration::from_secs(call.timeout_seconds);
-        let unreached =
-            |why: String| WebhookError { code: 503, why: endpoint.transport_error(call.timeout_seconds, why) };
-        let result = tokio::time::timeout(within, async {
-            let (sender, response) = self.send(endpoint, call).await.map_err(unreached)?;
+        let timeout = Duration::from_secs(call.timeout_seconds);
+        let transport_error =
+            |reason: String| WebhookError { code: 503, reason: endpoint.transport_error(call.timeout_seconds, reason) };
+
+        let result = tokio::time::timeout(timeout, async {
+            let (sender, response) = self.send(endpoint, call).await.map_err(transport_error)?;
             let code = response.status().as_u16();
             let body = Limited::new(response.into_body(), call.response_bytes_max).collect().await;
-            let body = body.map_err(|error| unreached(read_problem(&*error, call.response_bytes_max)))?.to_bytes();
+            let body =
+                body.map_err(|error| transport_error(read_problem(&*error, call.response_bytes_max)))?.to_bytes();
             self.pool.put(endpoint, sender);
+
             match code {
                 200..=206 => Ok(body),
                 code => {
                     let message: String = String::from_utf8_lossy(&body).trim().chars().take(2048).collect();
-                    Err(WebhookError { code, why: webhook::status_error(code, &message) })
+                    Err(WebhookError { code, reason: webhook::status_error(code, &message) })
                 }
             }
         });
-        result.await.unwrap_or_else(|_| Err(unreached("context deadline exceeded".into())))
+        result.await.unwrap_or_else(|_| Err(transport_error("context deadline exceeded".into())))
     }
 
     /// Sends over an idle connection, or over a new one if none is usable.

@@ -23,7 +23,7 @@ struct CachedEndpoint {
     endpoint: Arc<WebhookEndpoint>,
     checked_at: Instant,
     /// The last load error, so that it is logged only once.
-    trouble: String,
+    last_error: String,
 }
 
 impl ReloadingEndpoint {
@@ -31,7 +31,7 @@ impl ReloadingEndpoint {
     /// The kubeconfig is unreadable or invalid.
     pub fn load(path: &Path) -> anyhow::Result<ReloadingEndpoint> {
         let endpoint = Arc::new(kubeconfig::read(path)?);
-        let cached = CachedEndpoint { endpoint, checked_at: Instant::now(), trouble: String::new() };
+        let cached = CachedEndpoint { endpoint, checked_at: Instant::now(), last_error: String::new() };
         Ok(ReloadingEndpoint { path: path.into(), cached: Mutex::new(cached) })
     }
 
@@ -41,20 +41,22 @@ impl ReloadingEndpoint {
         if cached.checked_at.elapsed() >= RELOAD_INTERVAL {
             cached.checked_at = Instant::now();
             match kubeconfig::read(&self.path) {
-                Ok(endpoint) if endpoint == *cached.endpoint => cached.trouble.clear(),
+                Ok(endpoint) if endpoint == *cached.endpoint => cached.last_error.clear(),
                 Ok(endpoint) => {
                     tracing::info!(file = %self.path.display(), "reloaded kubeconfig");
-                    (cached.endpoint, cached.trouble) = (Arc::new(endpoint), String::new());
+                    cached.endpoint = Arc::new(endpoint);
+                    cached.last_error = String::new();
                 }
                 Err(error) => {
-                    let trouble = format!("{error:#}");
-                    if trouble != cached.trouble {
-                        tracing::error!("{trouble}; keeping the previous configuration");
+                    let message = format!("{error:#}");
+                    if message != cached.last_error {
+                        tracing::error!("{message}; keeping the previous configuration");
                     }
-                    cached.trouble = trouble;
+                    cached.last_error = message;
                 }
             }
         }
+
         cached.endpoint.clone()
     }
 }

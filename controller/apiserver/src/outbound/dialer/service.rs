@@ -1,6 +1,7 @@
 //! Picks a backend for a Service from its stored EndpointSlices, as a node's proxy rules would.
 
 use super::Dialer;
+use crate::storage::encode::Stored;
 use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::read::Consistency;
@@ -54,10 +55,10 @@ impl Dialer {
         {
             let keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
             let pairs = self.store.pairs(keys.iter().map(String::as_bytes), at).map_err(store_status)?;
-            return Ok(pairs.iter().map(|pair| crate::storage::encode::Stored::of(pair).decode()).collect());
+            return Ok(pairs.iter().map(|pair| Stored::of(pair).decode()).collect());
         }
         let all = self.store.scan(&format!("{}{scope}", keys::ROOT)).await?;
-        let all = all.kvs.iter().map(|pair| crate::storage::encode::Stored::of(pair).decode());
+        let all = all.kvs.iter().map(|pair| Stored::of(pair).decode());
         Ok(all.filter(|slice| labels.matches(meta::labels(slice))).collect())
     }
 }
@@ -91,12 +92,12 @@ pub fn ready(slices: &[Value], port_name: &str) -> Vec<Backend> {
         let named = meta::list_at(slice, &["ports"]).iter().find(|p| meta::str_at(p, &["name"]) == port_name);
         let Some(port) = named.and_then(|p| number(&p["port"])) else { continue };
         let ready = meta::list_at(slice, &["endpoints"]).iter().filter(|e| e["conditions"]["ready"] != false);
-        all.extend(ready.filter_map(|endpoint| one(endpoint, meta::namespace(slice), port)));
+        all.extend(ready.filter_map(|endpoint| backend_of(endpoint, meta::namespace(slice), port)));
     }
     all
 }
 
-fn one(endpoint: &Value, namespace: &str, port: u16) -> Option<Backend> {
+fn backend_of(endpoint: &Value, namespace: &str, port: u16) -> Option<Backend> {
     let target = &endpoint["targetRef"];
     if target["kind"] == "Pod" {
         return Some(Backend::Pod { namespace: namespace.into(), name: meta::str_at(target, &["name"]).into(), port });

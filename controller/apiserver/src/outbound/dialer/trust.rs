@@ -43,21 +43,23 @@ pub fn own(credentials: &Credentials) -> Result<Option<CertifiedKey>, String> {
 /// # Errors
 /// The bundle has no certificate, or the client certificate does not match its key.
 pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, String> {
-    let named: Vec<CertificateDer<'static>> = match pem {
+    let certificates: Vec<CertificateDer<'static>> = match pem {
         [] => SYSTEM_ROOTS.clone(),
         pem => CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect(),
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(named.iter().cloned());
+    roots.add_parsable_certificates(certificates.iter().cloned());
     if roots.is_empty() {
-        let whose = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
-        return Err(format!("unable to load root certificates: {whose}"));
+        let reason = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
+        return Err(format!("unable to load root certificates: {reason}"));
     }
+
     let provider = skiff_identity::provider();
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let chains = chains.map_err(|error| format!("unable to load root certificates: {error}"))?;
     // System roots are only trusted as CAs, never as leaf certificates.
-    let trusted = if pem.is_empty() { Vec::new() } else { named };
+    let trusted = if pem.is_empty() { Vec::new() } else { certificates };
+
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
     let verifier = Arc::new(Verifier { chains, own: trusted });
@@ -121,8 +123,9 @@ impl ServerCertVerifier for Verifier {
 /// Formats a handshake error in Go's wording, which users search for.
 pub fn handshake_error(error: &io::Error, name: &str) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-    let Some(Error::InvalidCertificate(why)) = inner else { return error.to_string() };
-    let why = match why {
+    let Some(Error::InvalidCertificate(reason)) = inner else { return error.to_string() };
+
+    let reason = match reason {
         // A bad signature means a CA with the same name but another key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "certificate signed by unknown authority".to_owned()
@@ -141,5 +144,5 @@ pub fn handshake_error(error: &io::Error, name: &str) -> String {
         }
         other => other.to_string(),
     };
-    format!("tls: failed to verify certificate: x509: {why}")
+    format!("tls: failed to verify certificate: x509: {reason}")
 }

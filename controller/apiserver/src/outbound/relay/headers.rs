@@ -55,6 +55,7 @@ pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap
     let mut forwarded_headers = headers.clone();
     let upgrade = upgrade(headers);
     let trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
+
     remove_hop(&mut forwarded_headers);
     forwarded_headers.remove(AUTHORIZATION);
     // This server has already sent `100 Continue`.
@@ -68,6 +69,7 @@ pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap
         forwarded_headers.remove(name);
     }
     without_token(&mut forwarded_headers);
+
     if let Some(protocol) = upgrade {
         forwarded_headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         forwarded_headers.insert(UPGRADE, protocol);
@@ -75,6 +77,7 @@ pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap
     if trailers {
         forwarded_headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+
     if let Some(from) = from {
         let before = tokens(headers, &FORWARDED_FOR).map(str::to_owned);
         let chain: Vec<String> = before.chain([from.to_string()]).collect();

@@ -8,7 +8,7 @@
 //!   page       rewrites URLs in streaming HTML, compressed or not
 //! ```
 //!
-//! Authorization and routing are done by the callers (`sub::proxy`, `aggregate`).
+//! Authorization and routing are done by the callers (`subresources::proxy`, `components::aggregate`).
 
 mod exchange;
 mod headers;
@@ -23,6 +23,6 @@ pub use page::rewrite;
 pub use secure::secure;
 
 /// The error for an unreachable backend, in upstream's wording.
-pub fn unreachable(why: impl std::fmt::Display) -> skiff_api::Status {
-    skiff_api::Status::service_unavailable(format!("error trying to reach service: {why}"))
+pub fn unreachable(reason: impl std::fmt::Display) -> skiff_api::Status {
+    skiff_api::Status::service_unavailable(format!("error trying to reach service: {reason}"))
 }

@@ -3,6 +3,7 @@
 //! It is not a full parser: it only finds tag boundaries (HTML standard, section 13.2.5).
 
 use super::links::LinkRewriter;
+use crate::protocol::http::media;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -55,9 +56,10 @@ pub fn rewrite(mut response: Response, links: LinkRewriter) -> Response {
         }
         return response;
     }
+
     let text =
         |name| response.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
-    if crate::protocol::http::media::essence(text(CONTENT_TYPE)) != "text/html" {
+    if media::essence(text(CONTENT_TYPE)) != "text/html" {
         return response;
     }
     // There is no body, as in a response to HEAD.
@@ -65,6 +67,7 @@ pub fn rewrite(mut response: Response, links: LinkRewriter) -> Response {
         return response;
     }
     let Some(page) = EncodedPage::new(text(CONTENT_ENCODING), links) else { return response };
+
     response.headers_mut().remove(CONTENT_LENGTH);
     response.map(|body| {
         let pieces = body.into_data_stream().map(|piece| piece.map_err(io::Error::other));
@@ -169,11 +172,14 @@ impl<W: Write> Page<W> {
                 if found.is_none() {
                     return Ok(end);
                 }
-                (at, self.until) = (end, None);
+                at = end;
+                self.until = None;
             }
+
             let open = text[at..].iter().position(|byte| *byte == b'<').map_or(text.len(), |open| at + open);
             self.out.write_all(&text[at..open])?;
             at = open;
+
             let length = match length(&text[at..]) {
                 Some(length) => length,
                 None if text.len() - at > TAG_BYTES_MAX => 1,
@@ -231,6 +237,7 @@ fn length(text: &[u8]) -> Option<usize> {
     if !(text[1].is_ascii_alphabetic() || matches!(text[1], b'/' | b'!' | b'?')) {
         return Some(1);
     }
+
     let mut quote = None;
     let mut before = b'<';
     for (at, byte) in text.iter().enumerate().skip(1) {
@@ -261,6 +268,7 @@ fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
         if tag.get(at) != Some(&b'=') {
             continue;
         }
+
         at = skip(at + 1, u8::is_ascii_whitespace);
         let value;
         (value, at) = match tag.get(at) {
@@ -274,11 +282,12 @@ fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
                 ((at, to), to)
             }
         };
-        let holds = |(key, tags): &(&str, &[&str])| {
+
+        let holds_url = |(key, tags): &(&str, &[&str])| {
             attribute.eq_ignore_ascii_case(key.as_bytes())
                 && tags.iter().any(|tag| name.eq_ignore_ascii_case(tag.as_bytes()))
         };
-        if URL_ATTRIBUTES.iter().any(holds) {
+        if URL_ATTRIBUTES.iter().any(holds_url) {
             found.push(value);
         }
     }

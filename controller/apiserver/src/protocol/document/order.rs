@@ -23,6 +23,7 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
         let ends = path.char_indices().filter(|(_, c)| matches!(c, '.' | '[' | '"')).map(|(at, _)| at);
         ends.skip(1).any(|at| unknown.contains(&format!("{}\"", &path[..at])))
     };
+
     let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
     let mut decoder = skiff_json::Deserializer::from_slice(bytes);
     let mut count = 0;
@@ -30,6 +31,7 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
     if walk.deserialize(&mut decoder).is_err() {
         return problems;
     }
+
     let position = |problem: &str| {
         let (path, nth) = match (problem.strip_prefix(UNKNOWN), problem.strip_prefix(DUPLICATE)) {
             (Some(path), _) => (path, 0),
@@ -38,6 +40,7 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
         };
         positions.get(path).and_then(|positions| positions.get(nth)).copied().unwrap_or(usize::MAX)
     };
+
     let is_reported = |problem: &String| !problem.strip_prefix(DUPLICATE).is_some_and(&inside);
     let mut sorted: Vec<String> = problems.into_iter().filter(is_reported).collect();
     sorted.sort_by_key(|problem| position(problem));

@@ -53,6 +53,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     {
         return Ok(document);
     }
+
     let text = std::str::from_utf8(bytes).map_err(|e| format!("yaml: the text is not UTF-8: {e}"))?;
     let read = |policy| {
         let options = skiff_objects::yaml::options(policy);
@@ -60,6 +61,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
             Node { at: None, duplicates: &mut Vec::new() }.deserialize(decoder)
         })
     };
+
     match read(DuplicateKeyPolicy::Error) {
         Ok(value) => Ok(Document { value, duplicates: Vec::new() }),
         Err(serde_yaml::Error::DuplicateMappingKey { key, location }) => {

@@ -102,11 +102,13 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
         PROTOBUF => Format::Protobuf,
         _ => return None,
     };
+
     let parameter = |name: &str| range.parameters.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
     if parameter("stream").is_some_and(|schema| schema != "watch") {
         return None;
     }
     let pretty = parameter("pretty").is_some_and(|v| v == "1" || v == "true");
+
     let shape = match (parameter("as"), parameter("g").unwrap_or(""), parameter("v").unwrap_or("")) {
         (None, ..) => Shape::Plain,
         (Some(shape), group, version) => match (shape, group, version, offers.shapes) {
@@ -126,6 +128,7 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
             _ => return None,
         },
     };
+
     let is_supported = match shape {
         _ if format != Format::Protobuf => true,
         Shape::Plain => offers.protobuf,

@@ -150,14 +150,18 @@ impl RequestInfo {
         let slash = if decoded.ends_with('/') { "/" } else { "" };
         let canonical = if parts.is_empty() { "/".into() } else { format!("/{}{slash}", parts.join("/")) };
         let mut info = RequestInfo { verb: method.to_ascii_lowercase(), path: canonical, ..Default::default() };
+
         let Some((group, version, rest)) = api(&parts) else { return Ok(info) };
-        (info.is_resource, info.group, info.version) = (true, group.into(), version.into());
+        info.is_resource = true;
+        info.group = group.into();
+        info.version = version.into();
         // The old form /api/v1/watch/...
         let (below_watch, rest) = match rest {
             ["watch", rest @ ..] if !rest.is_empty() => (true, rest),
             rest => (false, rest),
         };
         info.locate(rest, slash);
+
         if [&info.namespace, &info.resource, &info.name, &info.subresource].into_iter().any(|part| !is_segment(part)) {
             return Err(Status::bad_request(format!("the path {path:?} has a part that cannot be a name")));
         }
@@ -166,6 +170,7 @@ impl RequestInfo {
         if below_watch && !info.subresource.is_empty() || !info.rest.is_empty() && !takes_rest {
             return Err(Status::no_such_resource());
         }
+
         let verb = match (method, info.subresource.as_str()) {
             // Upstream has no verb for OPTIONS, so it requires the `*` verb.
             ("OPTIONS", "proxy") => Some(""),
@@ -189,7 +194,9 @@ impl RequestInfo {
             }
         }
         let part = |at: usize| parts.get(at).copied().unwrap_or_default().to_string();
-        (self.resource, self.name, self.subresource) = (part(0), part(1), part(2));
+        self.resource = part(0);
+        self.name = part(1);
+        self.subresource = part(2);
         if let [_, _, _, rest @ ..] = parts
             && !rest.is_empty()
         {

@@ -156,7 +156,9 @@ pub fn add_warnings(response: &mut Response, warnings: &[String]) {
 fn plain_list(list: &List) -> Vec<u8> {
     let size: usize = list.items.iter().map(|i| i.bytes.len() + 48).sum();
     let mut out = Vec::with_capacity(size + 256);
-    (0..parts_of(list)).for_each(|part| write_part(list, part, &mut out));
+    for part in 0..parts_of(list) {
+        write_part(list, part, &mut out);
+    }
     out
 }
 
@@ -167,10 +169,10 @@ fn parts_of(list: &List) -> usize {
 
 /// Appends one of the parts of a plain list.
 fn write_part(list: &List, part: usize, out: &mut Vec<u8>) {
-    let is_of_kubernetes = list.kind.is_builtin();
+    let is_builtin = list.kind.is_builtin();
     if part == 0 {
         let mut metadata = list_metadata(list);
-        if !is_of_kubernetes {
+        if !is_builtin {
             // Upstream always includes this field for custom resources.
             metadata["continue"] = json!(list.continue_token);
         }
@@ -182,7 +184,7 @@ fn write_part(list: &List, part: usize, out: &mut Vec<u8>) {
         if part > 1 {
             out.push(b',');
         }
-        item.write_to(out, !is_of_kubernetes);
+        item.write_to(out, !is_builtin);
     } else {
         out.extend_from_slice(b"]}");
     }

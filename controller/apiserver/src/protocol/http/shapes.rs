@@ -90,6 +90,7 @@ pub fn scale_table(scale: &Value, beta: bool, include: Include) -> Value {
         Include::Object => scale.clone(),
         Include::None => Value::Null,
     };
+
     json!({
         "kind": "Table",
         "apiVersion": meta_version(beta),

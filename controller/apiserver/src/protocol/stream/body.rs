@@ -77,10 +77,11 @@ pub async fn send_as_messages(parts: &mut Parts, response: Response, is_watch: b
     if !response.status().is_success() {
         return Ok(response);
     }
-    let known = if is_watch { WATCH } else { LOG };
-    let Upgrade::WebSocket(upgrade, protocol) = Upgrade::take(parts, known, &[]).await? else {
+    let protocols = if is_watch { WATCH } else { LOG };
+    let Upgrade::WebSocket(upgrade, protocol) = Upgrade::take(parts, protocols, &[]).await? else {
         return Ok(response);
     };
+
     let is_protobuf = response.headers().get(CONTENT_TYPE).is_some_and(|media| media == protobuf::WATCH_MEDIA);
     let framing = match is_watch {
         true if is_protobuf => Framing::Sized,
@@ -92,6 +93,7 @@ pub async fn send_as_messages(parts: &mut Parts, response: Response, is_watch: b
         _ if framing == Framing::Line => Encoding::Text,
         _ => Encoding::Bytes,
     };
+
     Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), form, framing)))
 }
 
@@ -105,6 +107,7 @@ async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
             }
         }
     };
+
     let sending = async {
         let mut pieces = body.into_data_stream();
         let mut pending = BytesMut::new();
@@ -129,6 +132,7 @@ async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
         let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
         let _ = sink.send(Message::Close(Some(close))).await;
     };
+
     tokio::select! { () = listening => {}, () = sending => {} }
 }
 

@@ -67,6 +67,7 @@ async fn serve(mut session: Session, route: Arc<PodRoute>) {
     let mut unpaired: HashMap<String, Stream> = HashMap::new();
     let mut running = JoinSet::new();
     let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+
     loop {
         let stream = tokio::select! {
             stream = session.accept() => stream,
@@ -80,6 +81,7 @@ async fn serve(mut session: Session, route: Arc<PodRoute>) {
             }
         };
         let Some(stream) = stream else { return };
+
         let id = stream.header("requestid").to_string();
         let is_data = stream.header("streamtype") == "data";
         match unpaired.remove(&id) {
@@ -112,20 +114,22 @@ async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status
     let request = NodeRequest::PortForward { target: route.target.clone(), port };
     let NodeStream { send: to_node, receive: mut from_node } = route.nodes.open(&route.node, request).await?;
     let Stream { mut receive, send, .. } = data;
+
     // The directions run independently, so that a pod that is blocked on writing cannot cause a deadlock.
     let up = async {
         loop {
-            let (frame, over) = match receive.recv().await {
+            let (frame, is_last) = match receive.recv().await {
                 Some(Incoming::Data(data)) => (Frame { channel: channel::DATA, data }, false),
                 Some(Incoming::Reset) => return,
                 None => (Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) }, true),
             };
-            if to_node.send(frame).await.is_err() || over {
+            if to_node.send(frame).await.is_err() || is_last {
                 // The client half-closed; keep reading from the pod.
                 return std::future::pending().await;
             }
         }
     };
+
     let down = async {
         while let Some(frame) = from_node.recv().await {
             match frame.channel {
@@ -136,6 +140,7 @@ async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status
         }
         Ok(())
     };
+
     let outcome = tokio::select! {
         () = up => return Ok(()),
         outcome = down => outcome,

@@ -37,14 +37,17 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
         connections.spawn(connection(route.clone(), port, side, received));
     }
     drop(out);
+
     let reading = async {
         while let Some(Ok(message)) = source.next().await {
             if matches!(message, Message::Close(_)) {
                 return;
             }
             let Some((number, mut data)) = dialect.decode(message) else { continue };
-            if let (CLOSE, &[closed]) = (number, &data[..]) {
-                inputs.get_mut(usize::from(closed / 2)).and_then(Option::take);
+            if let (CLOSE, &[closed]) = (number, &data[..])
+                && let Some(input) = inputs.get_mut(usize::from(closed / 2))
+            {
+                *input = None;
             }
             let Some(Some(input)) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
             while !data.is_empty() {
@@ -55,6 +58,7 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
             }
         }
     };
+
     let writing = async {
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
@@ -62,13 +66,14 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
                 message = messages.recv() => message,
                 _ = pings.tick() => Some(Message::Ping(Bytes::new())),
             };
-            let over = message.is_none();
+            let is_last = message.is_none();
             let close = || Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }));
-            if sink.send(message.unwrap_or_else(close)).await.is_err() || over {
+            if sink.send(message.unwrap_or_else(close)).await.is_err() || is_last {
                 return;
             }
         }
     };
+
     // Returning drops the connections.
     tokio::select! { () = reading => {}, () = writing => {} }
 }
@@ -105,6 +110,7 @@ async fn relay(
 ) -> Result<(), Status> {
     let request = NodeRequest::PortForward { target: route.target.clone(), port };
     let NodeStream { send, mut receive } = route.nodes.open(&route.node, request).await?;
+
     let up = async {
         while let Some(data) = received.recv().await {
             if send.send(Frame { channel: channel::DATA, data }).await.is_err() {
@@ -115,6 +121,7 @@ async fn relay(
         let _ = send.send(Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) }).await;
         std::future::pending::<()>().await;
     };
+
     let down = async {
         while let Some(frame) = receive.recv().await {
             match frame.channel {
@@ -125,5 +132,6 @@ async fn relay(
         }
         Ok(())
     };
+
     tokio::select! { () = up => Ok(()), outcome = down => outcome }
 }

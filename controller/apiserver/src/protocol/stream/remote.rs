@@ -95,6 +95,7 @@ async fn websocket(mut socket: WebSocket, node: NodeStream, requested: Requested
     if socket.send(dialect.encode(requested.first_output_channel(), &[])).await.is_err() {
         return;
     }
+
     // The directions run independently, so that a command that is blocked on output cannot cause a deadlock.
     let (mut sink, mut source) = socket.split();
     let NodeStream { send, mut receive } = node;
@@ -109,6 +110,7 @@ async fn websocket(mut socket: WebSocket, node: NodeStream, requested: Requested
         () = to_node(&mut source, &send, requested, dialect) => false,
         () = output => true,
     };
+
     drop(send);
     if is_complete {
         // Drain first: closing with unread input sends a TCP reset, which discards output that the client has not read.
@@ -129,6 +131,7 @@ async fn to_node(
             return;
         }
         let Some((channel, mut data)) = dialect.decode(received) else { continue };
+
         // Split into chunks, so that queue lengths bound memory. Empty messages are forwarded too.
         loop {
             let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
@@ -162,15 +165,16 @@ async fn to_client(
                 continue;
             }
         };
-        let over = frame.channel == channel::ERROR;
-        let data = if over && !dialect.status { failure(&frame.data) } else { Some(frame.data) };
+
+        let is_last = frame.channel == channel::ERROR;
+        let data = if is_last && !dialect.status { failure(&frame.data) } else { Some(frame.data) };
         if let Some(data) = data
             && requested.receives(frame.channel)
             && sink.send(dialect.encode(frame.channel, &data)).await.is_err()
         {
             return false;
         }
-        if over {
+        if is_last {
             let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
             return sink.send(Message::Close(Some(close))).await.is_ok();
         }
@@ -211,6 +215,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
     let Ok(Some(streams)) = tokio::time::timeout(STREAMS_WAIT_MAX, streams(&mut session, requested)).await else {
         return;
     };
+
     let mut outputs: HashMap<u8, session::Sender> = HashMap::new();
     for (channel, stream) in streams {
         let Stream { receive, send, .. } = stream;
@@ -220,6 +225,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
             tokio::spawn(feed(channel, receive, node.send.clone()));
         }
     }
+
     let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         tokio::select! {
@@ -244,6 +250,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
             }
         }
     }
+
     for (_, output) in outputs {
         output.finish().await;
     }

@@ -34,21 +34,23 @@ impl Upgrade {
         if requests_upgrade(parts, "websocket") {
             let upgrade = WebSocketUpgrade::from_request_parts(parts, &()).await;
             let upgrade = upgrade.map_err(|e| Status::bad_request(format!("the WebSocket cannot be opened: {e}")))?;
-            let asked: Vec<&str> = upgrade.requested_protocols().filter_map(|v| v.to_str().ok()).collect();
-            let asked = if asked.is_empty() { vec![""] } else { asked };
-            let protocol = choose(&asked, websocket)?;
+            let requested: Vec<&str> = upgrade.requested_protocols().filter_map(|v| v.to_str().ok()).collect();
+            let requested = if requested.is_empty() { vec![""] } else { requested };
+            let protocol = choose(&requested, websocket)?;
             let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX);
             let upgrade = if protocol.is_empty() { upgrade } else { upgrade.protocols([protocol]) };
             return Ok(Upgrade::WebSocket(Box::new(upgrade), protocol));
         }
+
         if requests_upgrade(parts, "SPDY/3.1") {
             let values = parts.headers.get_all(STREAM_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
-            let asked: Vec<&str> = values.flat_map(|v| v.split(',')).map(str::trim).collect();
-            let protocol = choose(&asked, spdy)?;
+            let requested: Vec<&str> = values.flat_map(|v| v.split(',')).map(str::trim).collect();
+            let protocol = choose(&requested, spdy)?;
             let on_upgrade = parts.extensions.remove::<OnUpgrade>();
             let on_upgrade = on_upgrade.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
             return Ok(Upgrade::Spdy(on_upgrade, protocol));
         }
+
         Err(Status::bad_request("Upgrade request required"))
     }
 }
@@ -59,10 +61,10 @@ pub fn requests_upgrade(parts: &Parts, protocol: &str) -> bool {
     values.flat_map(|v| v.split(',')).any(|v| v.trim().eq_ignore_ascii_case(protocol))
 }
 
-fn choose(asked: &[&str], known: &[&'static str]) -> Result<&'static str, Status> {
-    let found = known.iter().find(|k| asked.contains(k));
+fn choose(requested: &[&str], known: &[&'static str]) -> Result<&'static str, Status> {
+    let found = known.iter().find(|k| requested.contains(k));
     found.copied().ok_or_else(|| {
-        let message = format!("unable to negotiate protocol: client supports {asked:?}, server supports {known:?}");
+        let message = format!("unable to negotiate protocol: client supports {requested:?}, server supports {known:?}");
         Status::failure(403, "Forbidden", message)
     })
 }
@@ -85,6 +87,7 @@ where
             Err(error) => tracing::debug!(%error, "an upgrade to SPDY failed"),
         }
     });
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

@@ -73,22 +73,25 @@ async fn finalize(client: Client, definitions: CrdCache, definition: Arc<Definit
             definitions.reach_local(&client.state.store).await?;
             match delete_objects(&client, &definition).await? {
                 0 => remove_finalizer(&client, &definition).await.map(|()| 0),
-                left => Ok(left),
+                remaining => Ok(remaining),
             }
         };
-        let (reason, why) = match outcome.await {
+
+        let (reason, message) = match outcome.await {
             Ok(0) => return,
-            Ok(left) => {
-                let why = format!("could not confirm zero CustomResources remaining: {left} wait for their finalizers");
-                ("InstanceDeletionCheck", why)
+            Ok(remaining) => {
+                let message =
+                    format!("could not confirm zero CustomResources remaining: {remaining} wait for their finalizers");
+                ("InstanceDeletionCheck", message)
             }
             Err(status) => ("InstanceDeletionFailed", format!("could not issue all deletes: {}", status.message)),
         };
         if backoff >= REPORT_AFTER
-            && let Err(status) = report_status(&client, &definition, reason, why).await
+            && let Err(status) = report_status(&client, &definition, reason, message).await
         {
             tracing::debug!(name = %definition.metadata.name, %status, "failed to update the CRD's Terminating condition");
         }
+
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
     }
@@ -102,6 +105,7 @@ async fn delete_objects(client: &Client, definition: &Definition) -> Result<usiz
     if plural.is_empty() || kinds::stored(group, plural).is_some() {
         return Ok(0);
     }
+
     let state = &client.state;
     let prefix = keys::prefix_of(group, plural);
     let objects = state.scan(&prefix).await?;
@@ -117,11 +121,12 @@ async fn delete_objects(client: &Client, definition: &Definition) -> Result<usiz
         }
         // With no served version, clients can neither access the objects nor remove their finalizers.
         None => {
-            for some in objects.kvs.chunks(100) {
-                remove(client, some).await?;
+            for batch in objects.kvs.chunks(100) {
+                remove(client, batch).await?;
             }
         }
     }
+
     Ok(state.scan(&prefix).await?.kvs.len())
 }
 
@@ -171,10 +176,12 @@ async fn remove_finalizer(client: &Client, definition: &Definition) -> Result<()
 }
 
 /// Writes the reason for the delay to the CRD's status.
-async fn report_status(client: &Client, definition: &Definition, reason: &str, why: String) -> Result<(), Status> {
+async fn report_status(client: &Client, definition: &Definition, reason: &str, message: String) -> Result<(), Status> {
     let kind = super::kind()?;
     let Some(mut object) = find(client, definition).await? else { return Ok(()) };
-    let Some(status) = custom::terminating_status(&object, reason, why, client.outside().now()) else { return Ok(()) };
+    let Some(status) = custom::terminating_status(&object, reason, message, client.outside().now()) else {
+        return Ok(());
+    };
     object["status"] = status;
     client.update_status(&kind, "", object).await.map(drop)
 }

@@ -19,6 +19,7 @@ pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
     let mut changes = definitions.changes();
     let mut finalizers = CrdFinalizers::default();
     let mut backoff = BACKOFF_MIN;
+
     loop {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
@@ -26,6 +27,7 @@ pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
         let client = client.fenced(leading.term);
         finalizers.sync(&client, leading.term, &definitions, &all);
         let is_done = establish_all(&client, &all).await;
+
         backoff = if is_done { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
             changed = leadership.changed() => changed?,

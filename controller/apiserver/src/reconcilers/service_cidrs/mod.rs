@@ -5,6 +5,7 @@ mod plan;
 
 use crate::client::Client;
 use crate::components::call::delete_options::DeleteOptions;
+use crate::components::service_ranges;
 use crate::components::service_ranges::{DEFAULT_NAME, GROUP, ServiceRanges};
 use crate::context::tasks::report_round;
 use crate::handlers::verbs::allocation;
@@ -45,16 +46,16 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     }
     let ranges: Vec<_> = client.state.config.service_cidrs().iter().map(ToString::to_string).collect();
     let object = json!({"metadata": {"name": DEFAULT_NAME, "finalizers": [FINALIZER]}, "spec": {"cidrs": ranges}});
-    let mut made = match client.create(&kind, "", object).await {
+    let mut created = match client.create(&kind, "", object).await {
         Err(status) if status.reason == "AlreadyExists" => return Ok(()),
-        made => made?,
+        created => created?,
     };
     let at = meta::format_time(client.outside().now());
-    made["status"] = json!({"conditions": [{
-        "type": crate::components::service_ranges::READY, "status": "True", "lastTransitionTime": at, "reason": "",
+    created["status"] = json!({"conditions": [{
+        "type": service_ranges::READY, "status": "True", "lastTransitionTime": at, "reason": "",
         "message": "Kubernetes default Service CIDR is ready",
     }]});
-    client.update_status(&kind, "", made).await.map(drop)
+    client.update_status(&kind, "", created).await.map(drop)
 }
 
 /// Runs the controller while this server is the leader.
@@ -98,12 +99,14 @@ async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
     let taken: Vec<IpAddr> = match existing.iter().any(meta::is_being_deleted) {
         true => {
             let addresses = all(client, GROUP, "ipaddresses").await?;
-            let ours =
-                addresses.iter().filter(|one| meta::label(one, allocation::MANAGED_BY) == Some(allocation::MANAGER));
-            ours.filter_map(|one| meta::name(one).parse().ok()).collect()
+            let managed = addresses
+                .iter()
+                .filter(|address| meta::label(address, allocation::MANAGED_BY) == Some(allocation::MANAGER));
+            managed.filter_map(|address| meta::name(address).parse().ok()).collect()
         }
         false => Vec::new(),
     };
+
     let mut is_done = !existing.iter().any(meta::is_being_deleted);
     for object in &existing {
         let step = plan::step(object, &existing, &taken, client.outside().now());
@@ -128,7 +131,7 @@ async fn apply_step(client: &Client, kind: &Kind, mut object: Value, step: Step)
             return client.update_status(kind, "", object).await.map(drop);
         }
         Step::AddFinalizer => finalizers.push(FINALIZER.into()),
-        Step::RemoveFinalizer => finalizers.retain(|one| one != FINALIZER),
+        Step::RemoveFinalizer => finalizers.retain(|finalizer| finalizer != FINALIZER),
     }
     meta::set(&mut object, "finalizers", json!(finalizers));
     client.update(kind, "", object).await.map(drop)
@@ -150,21 +153,24 @@ async fn repair(client: &Client) -> Result<(), Status> {
         async { Ok((all(client, GROUP, "ipaddresses").await?, allocation::legacy_records(&client.state).await?)) };
     let ((addresses, earlier), services) = read(allocations, all(client, "", "services")).await?;
     allocation::delete_orphaned_records(&client.state, &earlier, &services).await?;
-    let (missing, left) = plan::mismatches(&services, &addresses, allocation::MANAGER);
+
+    let (missing, unused) = plan::mismatches(&services, &addresses, allocation::MANAGER);
     for (ip, service) in missing {
         match client.create(&kind, "", allocation::address_of(&ip, &service)).await {
             // The Service and its IPAddress were created between the two reads.
             Err(status) if status.reason == "AlreadyExists" => {}
-            made => {
-                made?;
+            created => {
+                created?;
                 tracing::warn!(%ip, service = meta::name(&service), "recreated the missing IPAddress of a Service");
             }
         }
     }
-    for ip in left {
+
+    for ip in unused {
         // Delete by UID, because a newer Service may have taken the address.
-        let version = addresses.iter().find(|one| meta::name(one) == ip).map(|one| meta::uid(one).to_owned());
-        let options = DeleteOptions { uid: version, ..Default::default() };
+        let address = addresses.iter().find(|address| meta::name(address) == ip);
+        let uid = address.map(|address| meta::uid(address).to_owned());
+        let options = DeleteOptions { uid, ..Default::default() };
         match client.delete(&kind, "", &ip, &options).await {
             Err(status) if !matches!(status.code(), 404 | 409) => return Err(status),
             _ => tracing::warn!(%ip, "deleted an IPAddress that no Service uses"),

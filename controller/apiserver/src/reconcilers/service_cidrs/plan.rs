@@ -1,4 +1,4 @@
-//! Pure decisions of the ServiceCIDR controller and the IPAddress repair loop. `reconcile` carries them out.
+//! Pure decisions of the ServiceCIDR controller and the IPAddress repair loop. The parent module carries them out.
 
 use crate::components::service_ranges::{READY, is_ready, ranges};
 use crate::config::service_cidr::ServiceCidr;
@@ -41,9 +41,9 @@ fn set_ready(object: &Value, status: &str, reason: &str, message: &str, now: Tim
 
 /// The next step for one of `all`. `taken` are the allocated IPs.
 pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
-    let holds = meta::finalizers(object).contains(&FINALIZER);
+    let has_finalizer = meta::finalizers(object).contains(&FINALIZER);
     let Some(since) = meta::deletion_timestamp(object) else {
-        if !holds {
+        if !has_finalizer {
             return Step::AddFinalizer;
         }
         return match is_ready(object) {
@@ -51,9 +51,10 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
             false => set_ready(object, "True", "", "Kubernetes Service CIDR is ready", now),
         };
     };
-    if !holds {
+    if !has_finalizer {
         return Step::Nothing;
     }
+
     let others = all.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
     let others: Vec<ServiceCidr> = others.flat_map(ranges).collect();
     let has = |all: &[ServiceCidr], address: IpAddr| all.iter().any(|range| range.offset(address).is_some());
@@ -63,6 +64,7 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
         return set_ready(object, "False", "Terminating", message, now);
     }
+
     match now.as_second() - since.as_second() >= DELETION_GRACE_SECONDS {
         true => Step::RemoveFinalizer,
         false => Step::Wait,

@@ -4,6 +4,7 @@ use crate::outbound::dialer::DialTarget;
 use crate::outbound::relay;
 use crate::server::ApiServer;
 use crate::storage::encode::Stored;
+use crate::storage::errors;
 use crate::storage::keys;
 use axum::body::Body;
 use axum::response::Response;
@@ -23,7 +24,7 @@ impl ApiServer {
     pub async fn namespace_with_origin(&self, name: &str) -> Result<(Value, Revision), Status> {
         let key = keys::object_of("", "namespaces", "", name);
         let request = RangeRequest { range: KeyRange::key(key.into_bytes()), ..Default::default() };
-        let response = self.state.store.range(request).await.map_err(crate::storage::errors::store_status)?;
+        let response = self.state.store.range(request).await.map_err(errors::store_status)?;
 
         let found = response.kvs.first().ok_or_else(|| Status::not_found("", "namespaces", name))?;
         Ok((Stored::of(found).decode(), found.create_revision))

@@ -63,11 +63,13 @@ impl ApiServer {
         let verb = request.method().as_str().to_ascii_lowercase();
         let info = RequestInfo { verb, path: request.uri().path().to_owned(), ..Default::default() };
         let mut trace = RequestTrace::of(&self.state, &request, &info);
+
         let (parts, body) = request.into_parts();
         let response = match self.admit(service, &parts, certificate, &mut trace).await {
             Ok(user) => service.handle(Request::from_parts(parts, body), self.permission_check(user)).await,
             Err(status) => service.error_response(&trace.record_error(status)),
         };
+
         self.state.metrics.end(&info.verb, "", response.status().as_u16(), started.elapsed());
         trace.finish(response)
     }
@@ -88,13 +90,17 @@ impl ApiServer {
         if user.is_in(UNAUTHENTICATED) {
             return Err(Status::unauthorized());
         }
+
         let required = service.required_permission(&request.method, path).map(Attributes::from);
         let verb = request.method.as_str().to_ascii_lowercase();
         let visit = Attributes { verb, path: Some(path.to_owned()), ..Default::default() };
-        let other =
-            impersonate(&self.state.authorizer, &user, &request.headers, required.as_ref().unwrap_or(&visit)).await?;
-        other.iter().for_each(|other| trace.set_impersonated(other));
-        let user = other.map_or(user, |other| other.user);
+        let attributes = required.as_ref().unwrap_or(&visit);
+        let impersonation = impersonate(&self.state.authorizer, &user, &request.headers, attributes).await?;
+        if let Some(impersonation) = &impersonation {
+            trace.set_impersonated(impersonation);
+        }
+        let user = impersonation.map_or(user, |impersonation| impersonation.user);
+
         if let Some(required) = required {
             let decision = authorize::decide(&self.state.authorizer, &user, &required).await?;
             trace.set_decision(&decision);

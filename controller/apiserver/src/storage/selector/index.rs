@@ -70,10 +70,10 @@ fn kind_at(registry: &Registry, key_prefix: &str) -> Option<Arc<Kind>> {
 }
 
 /// Whether two registries agree on the kind of a key prefix.
-fn is_same(one: &Registry, other: &Registry, key_prefix: &str) -> bool {
-    match (kind_at(one, key_prefix), kind_at(other, key_prefix)) {
-        (Some(one), Some(other)) => Arc::ptr_eq(&one, &other),
-        (one, other) => one.is_none() && other.is_none(),
+fn is_same(left: &Registry, right: &Registry, key_prefix: &str) -> bool {
+    match (kind_at(left, key_prefix), kind_at(right, key_prefix)) {
+        (Some(left), Some(right)) => Arc::ptr_eq(&left, &right),
+        (left, right) => left.is_none() && right.is_none(),
     }
 }
 
@@ -150,24 +150,27 @@ impl KindIndex {
         {
             return;
         }
+
         let (key, old) = old.unwrap_or_else(|| (Symbol::from(key), Vec::new()));
         let new_pairs = new.as_ref().map(pairs).unwrap_or_default();
         for pair in new_pairs.iter().filter(|pair| !old.contains(pair)) {
             self.with.entry(pair.clone()).or_default().insert(key.clone());
         }
         for pair in old.into_iter().filter(|pair| !new_pairs.contains(pair)) {
-            if let Some(of) = self.with.get_mut(&pair) {
-                of.remove(&key);
-                if of.is_empty() {
+            if let Some(keys) = self.with.get_mut(&pair) {
+                keys.remove(&key);
+                if keys.is_empty() {
                     self.with.remove(&pair);
                 }
             }
         }
+
         let before = match new {
             Some(new) => self.entries.insert(key, new),
             None => self.entries.remove(&key),
         };
         drop(new_pairs);
+
         let before = before.into_iter().flat_map(|entry| [entry.labels, entry.fields]);
         for (name, value) in before.flat_map(Vec::from) {
             interner.release(name);

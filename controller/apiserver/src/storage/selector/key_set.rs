@@ -26,14 +26,14 @@ impl KeySet {
         match self {
             KeySet::Many(keys) if keys.is_empty() => *self = KeySet::One(key),
             KeySet::Many(keys) => drop(keys.insert(key)),
-            KeySet::One(one) if *one == key => {}
-            KeySet::One(one) => *self = KeySet::Many(BTreeSet::from([one.clone(), key])),
+            KeySet::One(only) if *only == key => {}
+            KeySet::One(only) => *self = KeySet::Many(BTreeSet::from([only.clone(), key])),
         }
     }
 
     pub fn remove(&mut self, key: &str) {
         match self {
-            KeySet::One(one) if **one == *key => *self = KeySet::none(),
+            KeySet::One(only) if **only == *key => *self = KeySet::none(),
             KeySet::One(_) => {}
             KeySet::Many(keys) => drop(keys.remove(key)),
         }
@@ -55,11 +55,11 @@ impl KeySet {
         let range = |keys: &'k BTreeSet<Symbol>| -> btree_set::Range<'k, Symbol> {
             keys.range::<str, _>((Bound::Included(from), Bound::Unbounded))
         };
-        let (one, many) = match self {
-            KeySet::One(one) => (Some(one).filter(|one| &***one >= from), None),
+        let (only, many) = match self {
+            KeySet::One(only) => (Some(only).filter(|only| &***only >= from), None),
             KeySet::Many(keys) => (None, Some(range(keys))),
         };
-        one.into_iter().chain(many.into_iter().flatten())
+        only.into_iter().chain(many.into_iter().flatten())
     }
 }
 

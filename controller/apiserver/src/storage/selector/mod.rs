@@ -54,6 +54,7 @@ impl SelectorCache {
         };
         // A scan may succeed even if the index is stalled.
         tokio::time::timeout(WAIT_MAX, reached).await.ok()?.ok()?;
+
         // The index may still reflect the previous kinds.
         let pick =
             |index: &SelectorIndex| index.is_current_for(kinds, query.scope).then(|| index.pick(query)).flatten();

@@ -105,6 +105,7 @@ pub async fn find<'p, P>(
     let inputs = write.inputs(object, &subject.old, &Value::Null);
     let namespace = write.selected_by(object);
     let mut old_forms = VersionedObject::new(subject, &subject.old);
+
     for (policy, bindings) in policies {
         let head = head(policy);
         let Some(converted) = head.matches.find(&attributes, kinds, &inputs, namespace) else { continue };
@@ -112,6 +113,7 @@ pub async fn find<'p, P>(
             if binding.matches.find(&attributes, kinds, &inputs, namespace).is_none() {
                 continue;
             }
+
             let params = params::collect(subject.chain, kinds, head.params.as_ref(), binding, &subject.namespace).await;
             let old = old_forms.in_version(&converted).await;
             let case = PolicyMatch {
@@ -142,5 +144,6 @@ pub async fn find<'p, P>(
             }
         }
     }
+
     Ok(cases)
 }

@@ -15,6 +15,7 @@ mod versioned;
 
 use super::Admission;
 use super::policy_cache::BoundPolicy;
+use crate::components::call::decode;
 use matching::{PolicyMatch, PolicyMatches, PolicyRequest};
 use skiff_api::admission::conditions::AdmissionScope;
 use skiff_api::admission::mutating::MutatingPolicy;
@@ -43,7 +44,7 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
         matching::find(&write, &before, &policies.mutating, |p| &p.head).await?;
 
     let mut current = before.clone();
-    let mut failures: Vec<String> = refusals.iter().map(|refusal| refusal.message("policy")).collect();
+    let mut failures: Vec<String> = refusals.iter().map(|denial| denial.message("policy")).collect();
     // Reinvoke the policies that request it if the first round changed anything.
     let rounds = if is_reinvocation { [true].as_slice() } else { &[false, true] };
     for (round, is_reinvocation) in rounds.iter().enumerate() {
@@ -92,7 +93,7 @@ async fn apply_policy(
         let Some(kind) = &typed else { return Ok(()) };
 
         let mut problems = Vec::new();
-        crate::components::call::decode::clean(changed, kind, &Value::Null, &mut problems)?;
+        decode::clean(changed, kind, &Value::Null, &mut problems)?;
         if let Some(first) = problems.first() {
             return Err(first.clone());
         }
@@ -101,8 +102,8 @@ async fn apply_policy(
     };
     for param in &case.params {
         let request = write.request(&case.converted);
-        let mut sight = AdmissionScope::of(&write.inputs(&converted, &case.old, &request));
-        case.policy.mutate(&mut sight, (param, &write.namespace), &kind, &mut converted, &complete)?;
+        let mut scope = AdmissionScope::of(&write.inputs(&converted, &case.old, &request));
+        case.policy.mutate(&mut scope, (param, &write.namespace), &kind, &mut converted, &complete)?;
     }
     // Skip the round trip if nothing changed, because conversion may be lossy.
     if converted != before {
@@ -117,23 +118,25 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
     if policies.validating.is_empty() {
         return Ok(());
     }
+
     let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
     let object = write.subject.endpoint_form(object);
-    let PolicyMatches { all, denials: refusals } =
-        matching::find(&write, &object, &policies.validating, |p| &p.head).await?;
+    let PolicyMatches { all, denials } = matching::find(&write, &object, &policies.validating, |p| &p.head).await?;
+
     let policy_kind = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
-        refusals.iter().map(|refusal| (refusal.message(policy_kind), "Invalid".into())).collect();
+        denials.iter().map(|denial| (denial.message(policy_kind), "Invalid".into())).collect();
     let mut forms = VersionedObject::new(&write.subject, &object);
     for case in &all {
         match forms.in_version(&case.converted).await {
             Ok(object) => evaluate(admission, &write, case, &object, &mut denied),
-            Err(why) if case.policy.head.fails_closed => {
-                denied.push((case.denial(why).message(policy_kind), "Invalid".into()))
+            Err(error) if case.policy.head.fails_closed => {
+                denied.push((case.denial(error).message(policy_kind), "Invalid".into()))
             }
             Err(_) => {}
         }
     }
+
     let Some((message, reason)) = denied.into_iter().next() else { return Ok(()) };
     let mut status = admission.forbidden(&write.subject.name, &message);
     status.code = match reason.as_str() {
@@ -158,9 +161,10 @@ fn evaluate(
     let policy = &case.policy.head.name;
     let binding = &case.binding.name;
     let request = write.request(&case.converted);
-    let mut sight = AdmissionScope::of(&write.inputs(object, &case.old, &request));
+    let mut scope = AdmissionScope::of(&write.inputs(object, &case.old, &request));
+
     for param in &case.params {
-        let result = case.policy.evaluate(&mut sight, param, &write.namespace);
+        let result = case.policy.evaluate(&mut scope, param, &write.namespace);
         for failure in result.failures {
             for action in &case.binding.actions {
                 match action.as_str() {
@@ -188,6 +192,7 @@ fn evaluate(
                 }
             }
         }
+
         for error in result.errors {
             denied.push((case.denial(error).message("ValidatingAdmissionPolicy"), "Invalid".into()));
         }

@@ -37,13 +37,16 @@ pub async fn collect(
     binding: &Binding,
     namespace: &str,
 ) -> Result<Vec<Value>, ParamError> {
-    let (Some(wanted), Some(reference)) = (wanted, &binding.params) else { return Ok(vec![Value::Null]) };
+    let Some(wanted) = wanted else { return Ok(vec![Value::Null]) };
+    let Some(reference) = &binding.params else { return Ok(vec![Value::Null]) };
+
     let (group, version) = split_api_version(&wanted.api_version);
     let Some(kind) = kinds.by_kind(group, version, &wanted.kind) else {
         let reason =
             format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", wanted.kind);
         return Err(ParamError::Misconfigured(reason));
     };
+
     let namespace = namespace_of(&kind, reference, namespace).map_err(ParamError::Misconfigured)?;
     let found = match reference.name.as_str() {
         "" => selected(chain, &kind, namespace, reference).await?,
@@ -56,6 +59,7 @@ pub async fn collect(
             found.iter().map(Stored::decode).collect()
         }
     };
+
     if found.is_empty() && reference.is_needed {
         let reason = "no params found for policy binding with `Deny` parameterNotFoundAction";
         return Err(ParamError::Misconfigured(reason.into()));

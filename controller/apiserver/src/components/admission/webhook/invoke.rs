@@ -43,7 +43,7 @@ impl Phase {
 #[derive(Debug)]
 enum Failure {
     /// The call failed; `failurePolicy` applies.
-    CallFailed { code: u16, why: String },
+    CallFailed { code: u16, reason: String },
     /// The write is rejected regardless of `failurePolicy`.
     Rejected(Box<Status>),
 }
@@ -78,22 +78,26 @@ async fn outcome(
     if subject.is_dry_run && !webhook.takes_dry_runs {
         return Err(rejected(review::no_dry_run(&webhook.name)));
     }
-    let call_failed = |code: u16, why: String| Failure::CallFailed { code, why };
+
+    let call_failed = |code: u16, reason: String| Failure::CallFailed { code, reason };
     let endpoint = webhook.endpoint.as_ref();
-    let endpoint = endpoint.map_err(|why| call_failed(500, format!("could not get REST client: {why}")))?;
+    let endpoint = endpoint.map_err(|reason| call_failed(500, format!("could not get REST client: {reason}")))?;
     let version = webhook.review_version.ok_or_else(|| {
-        let why = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
-        call_failed(400, format!("could not create admission objects: {why}"))
+        let reason = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
+        call_failed(400, format!("could not create admission objects: {reason}"))
     })?;
+
     let old_object = subject.convert_to(kind, &subject.old).await.map_err(rejected)?;
     let uid = new_uid(&subject.chain.context.config.outside);
     let body = subject.admission_request(&uid, kind, object, &old_object).review(version).to_string().into();
-    let question =
+    let request =
         WebhookRequest { body, timeout_seconds: webhook.timeout_seconds, response_bytes_max: RESPONSE_BYTES_MAX };
-    let response = subject.chain.reach.post(endpoint, &question).await;
-    let response = response.map_err(|none| call_failed(none.code, format!("failed to call webhook: {}", none.why)))?;
+
+    let response = subject.chain.dialer.post(endpoint, &request).await;
+    let response =
+        response.map_err(|error| call_failed(error.code, format!("failed to call webhook: {}", error.reason)))?;
     let expected = ReviewCall { webhook: &webhook.name, uid: &uid, version, mutates: step == Phase::Admit };
-    expected.read(&response).map_err(|why| call_failed(503, why.into()))
+    expected.read(&response).map_err(|reason| call_failed(503, reason.into()))
 }
 
 impl WebhookCall {
@@ -110,37 +114,33 @@ impl WebhookCall {
     ) -> Result<Option<ReviewResponse>, Status> {
         let call = &mut *admission.call;
         let WebhookCall { step, operation, took, outcome } = self;
-        let (code, is_unanswered) = match &outcome {
+        let (code, is_call_error) = match &outcome {
             Ok(response) => (response.verdict.as_ref().map_or_else(Status::code, |()| 200), false),
             Err(Failure::CallFailed { code, .. }) => (*code, true),
             Err(Failure::Rejected(status)) => (status.code(), false),
         };
+
         let settled = match outcome {
             Ok(response) => {
-                response.warnings.iter().for_each(|warning| call.warn(warning.clone()));
+                for warning in &response.warnings {
+                    call.warn(warning.clone());
+                }
                 call.annotations.extend(response.annotations.iter().cloned());
                 response.verdict.clone().map(|()| Some(response))
             }
-            Err(Failure::CallFailed { why, .. }) if webhook.fails_open => {
-                tracing::warn!(webhook = %webhook.name, %why, "webhook call failed; continuing because failurePolicy is Ignore");
+            Err(Failure::CallFailed { reason, .. }) if webhook.fails_open => {
+                tracing::warn!(webhook = %webhook.name, why = %reason, "webhook call failed; continuing because failurePolicy is Ignore");
                 call.annotations.push((format!("{}/{place}", step.failed_open()), webhook.name.clone()));
                 Ok(None)
             }
-            Err(Failure::CallFailed { why, .. }) => Err(review::call_failed(&webhook.name, &why)),
+            Err(Failure::CallFailed { reason, .. }) => Err(review::call_failed(&webhook.name, &reason)),
             Err(Failure::Rejected(status)) => Err(*status),
         };
+
         let is_rejected = settled.is_err();
         let step = step.name();
         let webhook = webhook.name.as_str();
-        let sample = metrics::AdmissionSample {
-            webhook,
-            step,
-            operation,
-            code,
-            is_call_error: is_unanswered,
-            is_rejected,
-            took,
-        };
+        let sample = metrics::AdmissionSample { webhook, step, operation, code, is_call_error, is_rejected, took };
         admission.chain.metrics.webhooks.admission(&sample);
         settled
     }

@@ -55,8 +55,8 @@ async fn conditions_hold(
         MatchOutcome::Matches => Ok(true),
         MatchOutcome::NoMatch(_) => Ok(false),
         MatchOutcome::Error(_) if webhook.fails_open => Ok(false),
-        MatchOutcome::Error(why) => {
-            Err(Status::forbidden(&subject.kind.group, &subject.kind.plural, &subject.name, &why))
+        MatchOutcome::Error(reason) => {
+            Err(Status::forbidden(&subject.kind.group, &subject.kind.plural, &subject.name, &reason))
         }
     }
 }

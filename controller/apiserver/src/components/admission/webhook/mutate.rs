@@ -24,6 +24,7 @@ pub async fn mutate(
     if webhooks.is_empty() {
         return Ok(());
     }
+
     let Some(subject) = Subject::of(admission, object)? else { return Ok(()) };
     let mut current = subject.endpoint_form(object);
     let mut is_changed = false;
@@ -32,6 +33,7 @@ pub async fn mutate(
             continue;
         }
         let Some(kind) = matching_kind(&subject, webhook, &current).await? else { continue };
+
         let place = format!("round_{}_index_{index}", rounds.number());
         let versioned = subject.convert_to(&kind, &current).await?;
         let called = invoke(&subject, webhook, &kind, &versioned, Phase::Admit).await;
@@ -42,9 +44,11 @@ pub async fn mutate(
             Ok(None) => Ok(None),
             Err(denial) => Err(denial.clone()),
         };
+
         let call = &mut *admission.call;
         let patch = patch.ok().flatten().filter(|_| changed.is_ok() && call.audit_body.wants_objects());
         call.annotations.extend(audit_annotations(webhook, &place, matches!(changed, Ok(Some(_))), patch.as_deref()));
+
         let changed = changed?;
         rounds.called(webhook, changed.is_some());
         if let Some(changed) = changed {
@@ -53,6 +57,7 @@ pub async fn mutate(
             is_changed = true;
         }
     }
+
     if is_changed {
         let changed = current.into_owned();
         subject.put_back(admission, object, changed);
@@ -88,15 +93,18 @@ fn patched(
     if versioned.is_null() {
         return Err(review::unexpected_patch(&webhook.name));
     }
+
     let patched =
         patch::json_patch_detailed(versioned, patch).map_err(|status| Status::internal_error(status.message))?;
     let mut changed = patched.map_err(Status::internal_error)?;
-    let to_error =
-        |why: String| Status::internal_error(format!("invalid patch from admission webhook {:?}: {why}", webhook.name));
+    let to_error = |reason: String| {
+        Status::internal_error(format!("invalid patch from admission webhook {:?}: {reason}", webhook.name))
+    };
     if !changed.is_object() {
         return Err(to_error("the result is not an object".into()));
     }
     size::check(&changed, Some(versioned)).map_err(|limit| to_error(limit.to_string()))?;
+
     if let Some(kind) = subject.schema_kind(kind) {
         // Unknown fields are dropped silently, as for an older client.
         decode::clean(&mut changed, &kind, &Value::Null, &mut Vec::new()).map_err(to_error)?;

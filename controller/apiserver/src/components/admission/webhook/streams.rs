@@ -60,7 +60,7 @@ pub fn set_options(kind: &str, query: &mut Query, options: &Value) {
             name,
             match value {
                 Some(Value::Array(all)) => all.iter().map(text).collect(),
-                Some(one) => vec![text(one)],
+                Some(value) => vec![text(value)],
                 None => Vec::new(),
             },
         );

@@ -15,6 +15,7 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
     if webhooks.is_empty() {
         return Ok(());
     }
+
     let Some(subject) = Subject::of(admission, object)? else { return Ok(()) };
     let object = subject.endpoint_form(object);
     let mut matching = Vec::new();
@@ -23,10 +24,12 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
             matching.push((webhook, kind));
         }
     }
+
     let calls = matching.iter().map(|(webhook, kind)| async {
         let versioned = subject.convert_to(kind, &object).await?;
         Ok::<_, Status>(invoke(&subject, webhook, kind, &versioned, Phase::Validate).await)
     });
+
     let mut outcome = Ok(());
     for (index, (called, (webhook, _))) in join_all(calls).await.into_iter().zip(&matching).enumerate() {
         let settled =

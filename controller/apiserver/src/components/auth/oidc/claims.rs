@@ -37,7 +37,7 @@ struct Reader<'p> {
 impl Reader<'_> {
     fn expression(&mut self, at: &str, text: &str, over: ExpressionInput, gives: ResultType) -> Option<Expression> {
         let read = Expression::compile(text, over, gives);
-        read.map_err(|why| self.problems.push(FieldError::invalid(at, text, why))).ok()
+        read.map_err(|error| self.problems.push(FieldError::invalid(at, text, error))).ok()
     }
 
     /// `is_prefixed`: whether a prefix must be named beside a claim.
@@ -76,6 +76,7 @@ impl Reader<'_> {
         }
         rules.groups = self.source(&format!("{at}.groups"), &from.groups, ResultType::Strings, true);
         rules.uid = self.source(&format!("{at}.uid"), &from.uid, ResultType::String, false);
+
         for (index, extra) in from.extra.iter().enumerate() {
             let at = format!("{at}.extra[{index}]");
             let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
@@ -85,13 +86,13 @@ impl Reader<'_> {
                 let detail = "must be a lowercase, domain-prefixed path outside kubernetes.io and k8s.io, such as example.org/foo";
                 self.problems.push(FieldError::invalid(format!("{at}.key"), extra.key.as_str(), detail));
             }
-            let read = self.expression(
+            let compiled = self.expression(
                 &format!("{at}.valueExpression"),
                 &extra.value_expression,
                 ExpressionInput::Claims,
                 ResultType::Strings,
             );
-            rules.extra.extend(read.map(|read| (extra.key.clone(), read)));
+            rules.extra.extend(compiled.map(|compiled| (extra.key.clone(), compiled)));
         }
     }
 }
@@ -102,25 +103,28 @@ impl ClaimRules {
         check_issuer(&from.issuer, &format!("{at}.issuer"), problems);
         let mut reader = Reader { problems };
         let mut rules = ClaimRules { audiences: from.issuer.audiences.clone(), ..ClaimRules::default() };
+
         for (index, rule) in from.claim_validation_rules.iter().enumerate() {
             let at = format!("{at}.claimValidationRules[{index}]");
             match (rule.claim.as_str(), rule.expression.as_str()) {
                 ("", "") => reader.problems.push(FieldError::required(at, "claim or expression is required")),
                 ("", text) => {
-                    let read =
+                    let compiled =
                         reader.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, ResultType::Bool);
-                    rules.claims.extend(read.map(|read| (read, rule.message.clone())));
+                    rules.claims.extend(compiled.map(|compiled| (compiled, rule.message.clone())));
                 }
                 (claim, "") => rules.required.push((claim.into(), rule.required_value.clone())),
                 _ => reader.problems.push(FieldError::invalid(at, "", "claim and expression can't both be set")),
             }
         }
+
         reader.mappings(&format!("{at}.claimMappings"), &from.claim_mappings, &mut rules);
         for (index, rule) in from.user_validation_rules.iter().enumerate() {
             let at = format!("{at}.userValidationRules[{index}].expression");
-            let read = reader.expression(&at, &rule.expression, ExpressionInput::User, ResultType::Bool);
-            rules.users.extend(read.map(|read| (read, rule.message.clone())));
+            let compiled = reader.expression(&at, &rule.expression, ExpressionInput::User, ResultType::Bool);
+            rules.users.extend(compiled.map(|compiled| (compiled, rule.message.clone())));
         }
+
         if rules.trusts_unverified_mail() {
             let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or \
                           claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
@@ -143,6 +147,7 @@ impl ClaimRules {
     pub fn user(&self, claims: &Value, now: i64) -> Result<UserInfo, String> {
         self.check_time(claims, now)?;
         self.check_audience(claims)?;
+
         let mut user = UserInfo::new(self.username(claims)?, []);
         user.groups = texts(&source(self.groups.as_ref(), claims, "groups")?, "groups")?;
         user.uid = match source(self.uid.as_ref(), claims, "uid")? {
@@ -150,12 +155,14 @@ impl ClaimRules {
             Value::String(uid) => uid,
             _ => return Err("the uid is not a string".into()),
         };
-        for (key, read) in &self.extra {
-            let values: Vec<String> = texts(&read.value(claims)?, key)?.into_iter().filter(|v| !v.is_empty()).collect();
+        for (key, expression) in &self.extra {
+            let values: Vec<String> =
+                texts(&expression.value(claims)?, key)?.into_iter().filter(|v| !v.is_empty()).collect();
             if !values.is_empty() {
                 user.extra.insert(key.clone(), values);
             }
         }
+
         for (claim, value) in &self.required {
             match claims.get(claim) {
                 None => return Err(format!("required claim {claim} not present in ID token")),
@@ -165,9 +172,11 @@ impl ClaimRules {
                 Some(_) => {}
             }
         }
+
         check(&self.claims, claims)?;
         let user_value = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
         check(&self.users, &user_value)?;
+
         if !user.is_in(AUTHENTICATED) {
             user.groups.push(AUTHENTICATED.into());
         }
@@ -247,8 +256,8 @@ fn texts(value: &Value, part: &str) -> Result<Vec<String>, String> {
 fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
     for (read, message) in rules {
         if read.value(input)? != true {
-            let why = if message.is_empty() { "a validation expression evaluated to false" } else { message };
-            return Err(why.to_owned());
+            let reason = if message.is_empty() { "a validation expression evaluated to false" } else { message };
+            return Err(reason.to_owned());
         }
     }
     Ok(())
@@ -267,6 +276,7 @@ fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>)
         };
         problems.push(FieldError::invalid(format!("{at}.{field}"), url, detail));
     };
+
     if !issuer.url.is_empty() {
         check_url("url", &issuer.url);
     }
@@ -280,6 +290,7 @@ fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>)
         let detail = "discoveryURL must be different from URL";
         problems.push(FieldError::invalid(format!("{at}.discoveryURL"), issuer.discovery_url.as_str(), detail));
     }
+
     if issuer.audiences.is_empty() || issuer.audiences.iter().any(String::is_empty) {
         problems
             .push(FieldError::required(format!("{at}.audiences"), "at least one is required, and none may be empty"));

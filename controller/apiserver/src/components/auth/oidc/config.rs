@@ -125,6 +125,7 @@ impl OidcOptions {
             "" if username_claim != "email" => format!("{}#", self.issuer_url),
             given => given.to_owned(),
         };
+
         let required = self.required_claims.iter().map(|pair| {
             let (claim, value) = pair.split_once('=').unwrap_or((pair, ""));
             ClaimValidationRule { claim: claim.into(), required_value: value.into(), ..Default::default() }
@@ -133,6 +134,7 @@ impl OidcOptions {
             "" => Mapping::default(),
             named => claim(named, self.groups_prefix.clone()),
         };
+
         JwtAuthenticator {
             issuer: IssuerConfig {
                 url: self.issuer_url.clone(),

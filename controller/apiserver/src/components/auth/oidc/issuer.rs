@@ -70,6 +70,7 @@ impl Issuer {
             let cache = self.keys.cache.borrow();
             (cache.set.clone(), cache.attempts)
         };
+
         if set.verify(token) == Verdict::UnknownKey {
             self.keys.refresh_needed.notify_one();
             let mut cache = self.keys.cache.subscribe();
@@ -80,6 +81,7 @@ impl Issuer {
             }
             set = cache.set.clone();
         }
+
         match set.verify(token) {
             Verdict::Signed => self.rules.user(&token.claims, now),
             Verdict::Forged => Err("failed to verify signature".into()),
@@ -95,7 +97,7 @@ async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) -> TaskResult {
         let started = Instant::now();
         let read = read(&config).await;
         let has_failed = read.is_err();
-        tasks::report(read.as_ref().map_err(|why| format!("failed to fetch OIDC issuer keys: {why}")));
+        tasks::report(read.as_ref().map_err(|error| format!("failed to fetch OIDC issuer keys: {error}")));
 
         keys.cache.send_modify(|cache| {
             cache.attempts += 1;
@@ -127,5 +129,5 @@ async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
         return Err(format!("{discovery} names the issuer {issuer:?}, expected {:?}", config.url));
     }
     let keys = meta::str_at(&found, &["jwks_uri"]);
-    KeySet::read(&download(keys, ca).await?).map_err(|why| format!("{keys}: {why}"))
+    KeySet::read(&download(keys, ca).await?).map_err(|reason| format!("{keys}: {reason}"))
 }

@@ -38,11 +38,11 @@ impl IssuerSettings {
                 "an authentication configuration and --oidc flags are mutually exclusive; add the issuer to the file"
             ),
             (Some(path), None) => {
-                let trusted = config_file::load(path, |text| IssuerSettings::parse(text, own))?;
-                if !config.anonymous && trusted.anonymous.is_some() {
+                let settings = config_file::load(path, |text| IssuerSettings::parse(text, own))?;
+                if !config.anonymous && settings.anonymous.is_some() {
                     bail!("{}: anonymous: conflicts with --no-anonymous; use only one of them", path.display());
                 }
-                Ok(trusted)
+                Ok(settings)
             }
             (None, Some(options)) => {
                 let ca_pem = match &options.ca_file {
@@ -50,9 +50,10 @@ impl IssuerSettings {
                         .with_context(|| format!("reading --oidc-ca-file {}", path.display()))?,
                     None => String::new(),
                 };
-                let read = AuthenticationConfiguration { jwt: vec![options.authenticator(ca_pem)], anonymous: None };
-                IssuerSettings::of(&read, own)
-                    .map_err(|why| anyhow::anyhow!("invalid --oidc flags (shown as configuration fields): {why}"))
+                let from_flags =
+                    AuthenticationConfiguration { jwt: vec![options.authenticator(ca_pem)], anonymous: None };
+                IssuerSettings::of(&from_flags, own)
+                    .map_err(|error| anyhow::anyhow!("invalid --oidc flags (shown as configuration fields): {error}"))
             }
         }
     }
@@ -77,10 +78,12 @@ impl IssuerSettings {
             }
             issuers.push((authenticator.issuer.clone(), ClaimRules::read(authenticator, &at, &mut problems)));
         }
+
         if config.anonymous.as_ref().is_some_and(|anonymous| !anonymous.enabled && !anonymous.conditions.is_empty()) {
             let detail = "enabled should be set to true when conditions are defined";
             problems.push(FieldError::forbidden("anonymous.conditions", detail));
         }
+
         config_file::fail_on_problems(&problems)
             .map(|()| IssuerSettings { issuers, anonymous: config.anonymous.clone() })
     }

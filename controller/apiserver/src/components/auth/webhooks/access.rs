@@ -73,8 +73,8 @@ pub struct AccessWebhook {
 
 /// A field's duration.
 fn duration(at: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
-    skiff_types::duration::parse(text).unwrap_or_else(|why| {
-        problems.push(FieldError::invalid(at, text, why.to_string()));
+    skiff_types::duration::parse(text).unwrap_or_else(|error| {
+        problems.push(FieldError::invalid(at, text, error.to_string()));
         Duration::ZERO
     })
 }
@@ -113,6 +113,7 @@ impl AccessWebhook {
             let version = &from.match_condition_subject_access_review_version;
             one_of("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
         }
+
         let timeout = duration(&field("timeout"), &from.timeout, problems);
         if timeout.is_zero() || timeout > Duration::from_secs(SECONDS_MAX) {
             problems.push(FieldError::invalid(field("timeout"), from.timeout.as_str(), "must be > 0s and <= 30s"));
@@ -126,24 +127,27 @@ impl AccessWebhook {
             cache_ttl("authorizedTTL", &from.authorized_ttl, from.cache_authorized_requests, AUTHORIZED_TTL);
         let deny_ttl =
             cache_ttl("unauthorizedTTL", &from.unauthorized_ttl, from.cache_unauthorized_requests, UNAUTHORIZED_TTL);
+
         let mut conditions = Vec::new();
         for (index, MatchCondition { expression }) in from.match_conditions.iter().enumerate() {
             match Expression::compile(expression, ExpressionInput::Access, ResultType::Bool) {
                 Ok(read) => conditions.push(read),
-                Err(why) => {
+                Err(error) => {
                     let at = field(&format!("matchConditions[{index}].expression"));
-                    problems.push(FieldError::invalid(at, expression.as_str(), why));
+                    problems.push(FieldError::invalid(at, expression.as_str(), error));
                 }
             }
         }
+
         let path = &from.connection_info.kube_config_file;
-        let endpoint = ReloadingEndpoint::load(Path::new(path)).map_err(|why| {
+        let endpoint = ReloadingEndpoint::load(Path::new(path)).map_err(|error| {
             problems.push(FieldError::invalid(
                 field("connectionInfo.kubeConfigFile"),
                 path.as_str(),
-                format!("{why:#}"),
+                format!("{error:#}"),
             ));
         });
+
         Some(AccessWebhook {
             name: name.to_owned(),
             endpoint: endpoint.ok()?,
@@ -162,12 +166,14 @@ impl AccessWebhook {
         match self.matches(&spec) {
             Ok(true) => {}
             Ok(false) => return Decision::NoOpinion(String::new()),
-            Err(why) => return self.failed(&why),
+            Err(error) => return self.failed(&error),
         }
+
         let request = spec.to_string();
         if let Some(response) = self.cache.get(&request) {
             return response;
         }
+
         match self.call(dialer, spec).await {
             Ok(decision) => {
                 let is_allowed = matches!(decision, Decision::Allow(_));
@@ -177,7 +183,7 @@ impl AccessWebhook {
                 }
                 decision
             }
-            Err(why) => self.failed(&why),
+            Err(error) => self.failed(&error),
         }
     }
 
@@ -195,8 +201,8 @@ impl AccessWebhook {
         found.into_iter().collect::<Result<Vec<_>, _>>().map(|_| true)
     }
 
-    fn failed(&self, why: &str) -> Decision {
-        tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, %why, "authorization webhook call failed");
+    fn failed(&self, reason: &str) -> Decision {
+        tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, why = %reason, "authorization webhook call failed");
         match self.denies_on_failure {
             true => Decision::Deny(format!("the call to authorizer {} failed", self.name)),
             false => Decision::NoOpinion(String::new()),
@@ -206,16 +212,18 @@ impl AccessWebhook {
     async fn call(&self, dialer: &Dialer, mut spec: Value) -> Result<Decision, String> {
         let version = if self.is_beta { "authorization.k8s.io/v1beta1" } else { "authorization.k8s.io/v1" };
         // v1beta1 names this field `group`.
-        if let (true, Some(fields)) = (self.is_beta, spec.as_object_mut())
+        if self.is_beta
+            && let Some(fields) = spec.as_object_mut()
             && let Some(groups) = fields.shift_remove("groups")
         {
             fields.insert("group".into(), groups);
         }
+
         let review = json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec});
         let body = review.to_string().into();
-        let seconds_max = self.seconds_max;
-        let request = WebhookRequest { body, timeout_seconds: seconds_max, response_bytes_max: BYTES_MAX };
-        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|unanswered| unanswered.why)?;
+        let request = WebhookRequest { body, timeout_seconds: self.seconds_max, response_bytes_max: BYTES_MAX };
+        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.reason)?;
+
         let review: Value =
             skiff_json::from_slice(&response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
         webhook::check_review(&review, version, "SubjectAccessReview")?;
@@ -250,14 +258,16 @@ fn with_empty_fields(mut spec: Value) -> Value {
 /// Builds the spec of a SubjectAccessReview, omitting empty fields.
 fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
     let texts = |fields: &[(&str, &str)]| -> Map {
-        let some = fields.iter().filter(|(_, text)| !text.is_empty());
-        some.map(|(name, text)| (name.to_string(), json!(text))).collect()
+        let present = fields.iter().filter(|(_, text)| !text.is_empty());
+        present.map(|(name, text)| (name.to_string(), json!(text))).collect()
     };
+
     let mut spec = Map::new();
     match &attributes.path {
-        Some(path) => drop(
-            spec.insert("nonResourceAttributes".into(), texts(&[("path", path), ("verb", &attributes.verb)]).into()),
-        ),
+        Some(path) => {
+            let non_resource = texts(&[("path", path), ("verb", &attributes.verb)]);
+            spec.insert("nonResourceAttributes".into(), non_resource.into());
+        }
         None => {
             let resource = texts(&[
                 ("namespace", &attributes.namespace),
@@ -271,6 +281,7 @@ fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
             spec.insert("resourceAttributes".into(), resource.into());
         }
     }
+
     spec.extend(texts(&[("user", &user.name), ("uid", &user.uid)]));
     if !user.groups.is_empty() {
         spec.insert("groups".into(), json!(user.groups));

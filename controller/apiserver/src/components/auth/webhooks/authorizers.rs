@@ -70,9 +70,10 @@ impl Authorizers {
                 Arc::new([Authorizer::Node, Authorizer::Rbac, Authorizer::Webhook(Box::new(webhook))])
             }
         };
-        let found = Authorizers(Arc::new(RwLock::new(ordered)));
+
+        let authorizers = Authorizers(Arc::new(RwLock::new(ordered)));
         if let Some(path) = options.configuration.clone() {
-            tasks.with(found.clone()).spawn("authorization-config", move |shared| {
+            tasks.with(authorizers.clone()).spawn("authorization-config", move |shared| {
                 config_file::watch_file(path.clone(), move |text| {
                     let ordered = parse(text)?;
                     *shared.0.write() = ordered;
@@ -80,7 +81,7 @@ impl Authorizers {
                 })
             });
         }
-        Ok(found)
+        Ok(authorizers)
     }
 
     pub fn now(&self) -> AuthorizerChain {
@@ -95,24 +96,30 @@ fn parse(text: &str) -> Result<AuthorizerChain, String> {
     if config.authorizers.is_empty() {
         problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
     }
+
     let mut names: Vec<&str> = Vec::new();
-    for (index, one) in config.authorizers.iter().enumerate() {
+    for (index, authorizer) in config.authorizers.iter().enumerate() {
         let at = |field: &str| format!("authorizers[{index}].{field}");
-        if one.name.is_empty() || names.contains(&one.name.as_str()) {
-            problems.push(FieldError::invalid(at("name"), one.name.as_str(), "every authorizer needs a unique name"));
+        if authorizer.name.is_empty() || names.contains(&authorizer.name.as_str()) {
+            problems.push(FieldError::invalid(
+                at("name"),
+                authorizer.name.as_str(),
+                "every authorizer needs a unique name",
+            ));
         }
-        names.push(&one.name);
-        let is_twice = |kind: &str| config.authorizers[..index].iter().any(|before| before.kind == kind);
-        match (one.kind.as_str(), &one.webhook) {
+        names.push(&authorizer.name);
+
+        let is_duplicate = |kind: &str| config.authorizers[..index].iter().any(|before| before.kind == kind);
+        match (authorizer.kind.as_str(), &authorizer.webhook) {
             ("Webhook", Some(webhook)) => {
-                let read = AccessWebhook::read(&one.name, webhook, &at("webhook"), &mut problems);
+                let read = AccessWebhook::read(&authorizer.name, webhook, &at("webhook"), &mut problems);
                 ordered.extend(read.map(|read| Authorizer::Webhook(Box::new(read))));
             }
             ("Webhook", None) => problems.push(FieldError::required(at("webhook"), "required when type=Webhook")),
             (_, Some(_)) => {
                 problems.push(FieldError::forbidden(at("webhook"), "may only be specified when type=Webhook"))
             }
-            (kind @ ("Node" | "RBAC"), None) if is_twice(kind) => {
+            (kind @ ("Node" | "RBAC"), None) if is_duplicate(kind) => {
                 problems.push(FieldError::duplicate(at("type"), kind))
             }
             ("Node", None) => ordered.push(Authorizer::Node),
@@ -120,6 +127,7 @@ fn parse(text: &str) -> Result<AuthorizerChain, String> {
             (other, None) => problems.push(FieldError::not_supported(at("type"), other, &["Node", "RBAC", "Webhook"])),
         }
     }
+
     config_file::fail_on_problems(&problems).map(|()| ordered.into())
 }
 

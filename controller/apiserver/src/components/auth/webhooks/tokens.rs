@@ -42,20 +42,22 @@ impl TokenWebhook {
         if let Some(response) = self.cache.get(token) {
             return response;
         }
+
         let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "metadata": {}, "spec": {"token": token, "audiences": audiences}});
         let request = WebhookRequest {
             body: review.to_string().into(),
             timeout_seconds: SECONDS_MAX,
             response_bytes_max: BYTES_MAX,
         };
-        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.why);
+        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.reason);
+
         match response.and_then(|response| read(&response, audiences)) {
             Ok(identity) => {
                 self.cache.put(token, identity.clone(), self.ttl);
                 identity
             }
-            Err(why) => {
-                tracing::warn!(%why, "token webhook call failed; rejecting the token");
+            Err(reason) => {
+                tracing::warn!(why = %reason, "token webhook call failed; rejecting the token");
                 None
             }
         }
@@ -66,7 +68,9 @@ fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, Stri
     let review: Value =
         skiff_json::from_slice(response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
     webhook::check_review(&review, VERSION, "TokenReview")?;
-    let (status, user_info) = (&review["status"], &review["status"]["user"]);
+
+    let status = &review["status"];
+    let user_info = &status["user"];
     let texts = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect()
     };
@@ -74,6 +78,7 @@ fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, Stri
     if status["authenticated"] != true || name.is_empty() {
         return Ok(None);
     }
+
     let mut user = UserInfo::new(name, []);
     user.uid = meta::str_at(user_info, &["uid"]).into();
     user.groups = texts(&user_info["groups"]);
@@ -86,9 +91,10 @@ fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, Stri
     if !user.is_in(AUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());
     }
+
     // If the webhook returns no audiences, the token is valid for the requested ones.
-    let of = texts(&status["audiences"]);
-    Ok(Some((user, if of.is_empty() { audiences.to_vec() } else { of })))
+    let granted = texts(&status["audiences"]);
+    Ok(Some((user, if granted.is_empty() { audiences.to_vec() } else { granted })))
 }
 
 #[cfg(test)]

@@ -79,9 +79,11 @@ pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
             _ => {}
         }
     }
+
     // Options of requests are written in the version of the group that they are for.
     let found = table::of_kind(&api_version, &kind).or_else(|| table::common(&kind));
     let Some(found) = found else { return Err(DecodeError::Unknown(format!("{kind} ({api_version})"))) };
+
     let mut object = Map::new();
     object.insert("kind".into(), json!(kind));
     object.insert("apiVersion".into(), json!(api_version));
@@ -95,6 +97,7 @@ fn message(of: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) 
         let (number, scalar) = item?;
         // Fields that are newer than the table are dropped, like unknown fields.
         let Some(field) = of.numbered(number) else { continue };
+
         match field.shape {
             Shape::Inline => match (field.of, scalar) {
                 (Type::Message(inner), Scalar::Bytes(bytes)) => {

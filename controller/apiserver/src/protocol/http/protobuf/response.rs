@@ -99,19 +99,22 @@ fn enveloped(
     let mut types = Writer::default();
     types.bytes(1, api_version.as_bytes());
     types.bytes(2, kind.as_bytes());
+
     let head = |len: usize| {
         let types = &types.out;
         let raw = FieldHeader::of(2, len);
         [MAGIC, FieldHeader::of(1, types.len()).as_slice(), types, raw.as_slice()].concat()
     };
+
     // The header's size depends on the object's length, so reserve space and fill it in afterwards.
     let reserved = head(usize::MAX).len();
     let mut writer = Writer::default();
     writer.out.reserve(reserved + size + ENVELOPE_TRAILER.len());
     writer.out.resize(reserved, 0);
-    write(&mut writer).map_err(|why| {
-        Status::internal_error(format!("failed to encode {kind} as protobuf: {why}; request JSON instead"))
+    write(&mut writer).map_err(|error| {
+        Status::internal_error(format!("failed to encode {kind} as protobuf: {error}; request JSON instead"))
     })?;
+
     let mut out = writer.out;
     let head = head(out.len() - reserved);
     let begin = reserved - head.len();

@@ -166,6 +166,7 @@ fn message_row(section: &str, fields: &'static str, index: &HashMap<String, usiz
         };
         Some(Field { number: number.parse().ok()?, name, shape, of: type_named(section, of, index)?, zero })
     };
+
     let mut fields: Vec<Field> = fields.split_whitespace().filter_map(field).collect();
     fields.sort_by_key(|field| field.number);
     Message { fields }

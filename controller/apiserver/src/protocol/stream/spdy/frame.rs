@@ -92,6 +92,7 @@ pub fn control(kind: u16, fin: bool, body: &[u8], inflater: &mut Inflater) -> Re
         let bytes = body.get(at..).ok_or(FrameError::Truncated(kind))?;
         Ok::<Headers, FrameError>(inflater.read(bytes)?)
     };
+
     Ok(match kind {
         1 => Frame::SynStream { stream: number(0)? & STREAM_ID, fin, headers: block(10)? },
         2 => Frame::SynReply { stream: number(0)? & STREAM_ID, headers: block(4)? },
@@ -117,6 +118,7 @@ pub fn encode(frame: &Frame, deflater: &mut Deflater) -> Result<Vec<u8>, FrameEr
         body.iter().for_each(|b| out.extend(*b));
         out
     };
+
     Ok(match frame {
         Frame::SynStream { stream, fin, headers } => {
             control(1, *fin, &[&stream.to_be_bytes(), &[0; 6], &deflater.write(headers)?])

@@ -44,10 +44,12 @@ impl Inflater {
                 Err(error) => return Err(HeaderError::Inflate(error.to_string())),
                 Ok(_) => {}
             }
+
             let read = (self.stream.total_in() - read) as usize;
             let written = (self.stream.total_out() - written) as usize;
             input = &input[read..];
             block.extend(&chunk[..written]);
+
             if block.len() > BLOCK_BYTES_MAX {
                 return Err(HeaderError::TooLarge);
             }
@@ -79,6 +81,7 @@ impl Deflater {
             self.stream.set_dictionary(&dictionary()).map_err(|e| HeaderError::Inflate(e.to_string()))?;
             self.primed = true;
         }
+
         let block = render(headers);
         let mut out = Vec::with_capacity(block.len() + 64);
         let mut input = block.as_slice();
@@ -117,6 +120,7 @@ fn parse(mut block: &[u8]) -> Result<Headers, HeaderError> {
         *block = rest;
         Ok(String::from_utf8_lossy(head).into_owned())
     }
+
     let count = number(&mut block)?;
     let mut out = Headers::new();
     for _ in 0..count {

@@ -124,6 +124,7 @@ impl Session {
         let (out, frames) = mpsc::channel(QUEUE);
         let (accept, accepted) = mpsc::channel(QUEUE);
         let writer = tokio::spawn(write(writer, frames));
+
         // A weak sender, so that the reader does not keep the writer alive.
         let weak = out.downgrade();
         let reader = tokio::spawn(async move {
@@ -134,6 +135,7 @@ impl Session {
                 tracing::debug!(%error, "a SPDY connection ended");
             }
         });
+
         Session { accepted, reader: AbortOnDropHandle::new(reader), writer, out, pings: 0 }
     }
 

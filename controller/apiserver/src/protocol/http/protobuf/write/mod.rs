@@ -1,4 +1,4 @@
-//! Encodes stored JSON directly as protobuf; the inverse of [`super::compile`].
+//! Encodes stored JSON directly as protobuf; the inverse of [`super::read`].
 //!
 //! JSON keys come in any order, but the output must be ordered by field number, length-prefixed, and include the empty
 //! fields that Go writes. Fields are therefore written as they arrive and reordered at the end of each message. Objects
@@ -389,6 +389,7 @@ impl<'de> Visitor<'de> for Content<'_> {
         let shape = self.shape();
         let is_entry = self.is_entry;
         let Content { writer, number, field, .. } = self;
+
         match (shape, field.of) {
             (Shape::Map, _) => return entries(writer, number, field, map),
             (Shape::One, Type::Message(index)) => {
@@ -427,18 +428,21 @@ fn entries<'de, A: MapAccess<'de>>(
     mut map: A,
 ) -> Result<(), A::Error> {
     let begin = writer.out.len();
-    let mut found: Vec<(Cow<'de, str>, Range<usize>)> = Vec::new();
+    let mut written: Vec<(Cow<'de, str>, Range<usize>)> = Vec::new();
     while let Some(key) = map.next_key::<Cow<'de, str>>()? {
         let from = writer.out.len();
         writer.bytes(1, key.as_bytes());
         map.next_value_seed(Content::entry(writer, 2, field))?;
         writer.close(number, from..from);
-        found.push((key, from..writer.out.len()));
+        written.push((key, from..writer.out.len()));
     }
-    if !found.is_sorted_by(|a, b| a.0 <= b.0) {
-        found.sort_by(|a, b| a.0.cmp(&b.0));
+
+    if !written.is_sorted_by(|a, b| a.0 <= b.0) {
+        written.sort_by(|a, b| a.0.cmp(&b.0));
         let end = writer.out.len();
-        found.into_iter().for_each(|(_, bytes)| writer.out.extend_from_within(bytes));
+        for (_, bytes) in written {
+            writer.out.extend_from_within(bytes);
+        }
         writer.out.drain(begin..end);
     }
     Ok(())
