@@ -50,15 +50,17 @@ fn disks<'a>(world: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
             continue;
         };
         for (_, pod) in world.view.pods_with_claim(&claim).filter(|(_, pod)| !pod.is_finished()) {
-            let wish = pod.node.as_deref().map(|node| (node, (volume, &pod.identity)));
-            disks.entry(volume.driven.unique_name()).or_default().desired.extend(wish);
+            let desired = pod.node.as_deref().map(|node| (node, (volume, &pod.identity)));
+            disks.entry(volume.driven.unique_name()).or_default().desired.extend(desired);
         }
     }
+
     for attachment in world.view.volume_attachments.values() {
         let Some(volume) = world.volume(volume_name(attachment)) else { continue };
         let node = meta::str_at(&attachment.json, &["spec", "nodeName"]);
         disks.entry(volume.driven.unique_name()).or_default().attached.insert(node, (volume, &**attachment));
     }
+
     disks
 }
 
@@ -81,10 +83,11 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
                 });
                 Work::Write(Write::Create(object)).about(volume.identity, FAILED)
             } else {
-                let why = format!("Multi-Attach error for volume {name:?}: it can only be attached to one node, and is still attached to {holder}");
-                Work::Stuck(why).about(pod, FAILED)
+                let message = format!("Multi-Attach error for volume {name:?}: it can only be attached to one node, and is still attached to {holder}");
+                Work::Stuck(message).about(pod, FAILED)
             });
         }
+
         for (node, (volume, attachment)) in attached {
             let about = &attachment.identity;
             jobs.extend(if desired.contains_key(node) && !about.deleting {
@@ -103,6 +106,7 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
     if meta::bool_at(&attachment.json, &["status", "attached"]) || !world.serves(driver) {
         return None;
     }
+
     let about = attachment.identity.clone();
     let finalizer = finalizer(driver);
     if !has_finalizer(volume.identity, &finalizer) && !volume.identity.deleting {
@@ -114,6 +118,7 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
             None => Work::Stuck(format!("the driver {driver} is not registered on node {node}")),
         });
     }
+
     let Some(node_id) = node_id(attachment) else { return Some(lacks_id()) };
     let request = Request::Attach(ControllerPublishVolumeRequest {
         volume_id: volume.handle(),
@@ -123,6 +128,7 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
         secrets: StringMap::new(),
         volume_context: source.volume_attributes.clone().unwrap_or_default(),
     });
+
     let call =
         world.call(driver, Near::Volume(volume.object), secret_key(&source.controller_publish_secret_ref), request);
     Some(call.then(|response| {
@@ -147,7 +153,8 @@ fn detach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
     if !about.deleting {
         return Some(Work::Write(Write::Delete(about)));
     }
-    let finalizer = Some(finalizer(driver)).filter(|one| has_finalizer(&about, one) && world.serves(driver))?;
+
+    let finalizer = Some(finalizer(driver)).filter(|name| has_finalizer(&about, name) && world.serves(driver))?;
     let Some(node_id) = node_id(attachment) else { return Some(lacks_id()) };
     let request = ControllerUnpublishVolumeRequest { volume_id: volume.handle(), node_id, secrets: StringMap::new() };
     let secret = secret_key(&volume.driven.source.controller_publish_secret_ref);

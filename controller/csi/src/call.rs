@@ -47,23 +47,24 @@ pub async fn call(
     secrets: StringMap,
 ) -> Result<DriverResponse, DriverError> {
     let Call { driver, nodes, request, .. } = call;
-    let mut why = format!("it is registered on no live node that has a pod labelled {LABEL} and reaches the volume");
+    let mut reason = format!("it is registered on no live node that has a pod labelled {LABEL} and reaches the volume");
     let is_taken = |name: &str, handle: &str| {
         let view = view.read();
         let mut others = view.persistent_volumes.values().filter_map(|volume| CsiVolume::of(volume));
         others.any(|other| other.name != name && other.source.driver == driver && other.source.volume_handle == handle)
     };
+
     for node in nodes {
         match tokio::time::timeout(CAPABILITIES_TIMEOUT, connect_controller(dial, &node, &driver)).await {
             Ok(Ok(controller)) => {
                 log_request(&driver, &node, &request);
                 return controller.response(request, secrets, &is_taken).await;
             }
-            Ok(Err(error)) => why = format!("on node {node}: {error}"),
-            Err(_) => why = format!("on node {node}: timed out querying its capabilities"),
+            Ok(Err(error)) => reason = format!("on node {node}: {error}"),
+            Err(_) => reason = format!("on node {node}: timed out querying its capabilities"),
         }
     }
-    Err(DriverError::uncertain(format!("reaching the driver {driver}: {why}")))
+    Err(DriverError::uncertain(format!("reaching the driver {driver}: {reason}")))
 }
 
 fn log_request(driver: &str, node: &str, request: &Request) {
@@ -111,7 +112,7 @@ impl Controller {
         match request {
             Request::Create(mut request) => {
                 request.secrets = secrets;
-                request.volume_capabilities.iter_mut().for_each(|one| one.fit(counts_writers));
+                request.volume_capabilities.iter_mut().for_each(|capability| capability.fit(counts_writers));
                 response.volume = self.create(request, is_taken).await?;
             }
             Request::Delete(request) => {
@@ -173,6 +174,7 @@ impl Controller {
             source.snapshot.is_none() || self.service.has(CREATE_DELETE_SNAPSHOT),
             "does not support restoring snapshots",
         )?;
+
         create.accessibility_requirements.take_if(|_| !self.plugin.has(VOLUME_ACCESSIBILITY_CONSTRAINTS));
         let created =
             call_driver("CreateVolume", self.client.create_volume(create.clone())).await?.volume.unwrap_or_default();
@@ -181,6 +183,7 @@ impl Controller {
             !is_taken(&create.name, &created.volume_id),
             "returned a volume that belongs to another PersistentVolume",
         )?;
+
         if let Err(failure) = check(&create, &created) {
             let request = csi::DeleteVolumeRequest { volume_id: created.volume_id, secrets: create.secrets };
             call_driver("DeleteVolume", self.client.delete_volume(request)).await?;

@@ -20,7 +20,7 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
     let requested = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
     let current = size_bytes(volume.driven.spec);
-    let is_pending = status.conditions.iter().flatten().any(|one| one.type_ == RESIZE_PENDING);
+    let is_pending = status.conditions.iter().flatten().any(|condition| condition.type_ == RESIZE_PENDING);
     if requested <= storage(status.capacity.as_ref())
         || is_pending && requested <= current
         || !world.serves(volume.driver())

@@ -83,7 +83,7 @@ impl Call {
 }
 
 pub fn has_finalizer(object: &Identity, finalizer: &str) -> bool {
-    object.finalizers.iter().any(|one| one == finalizer)
+    object.finalizers.iter().any(|name| name == finalizer)
 }
 
 /// Adds a finalizer, with the annotations needed to remove it later.
@@ -93,7 +93,7 @@ pub fn add_finalizer(object: &Arc<Identity>, finalizer: &str, annotations: Value
 }
 
 pub fn remove_finalizer(object: &Arc<Identity>, finalizer: &str) -> Write {
-    let others: Vec<_> = object.finalizers.iter().filter(|one| *one != finalizer).collect();
+    let others: Vec<_> = object.finalizers.iter().filter(|name| *name != finalizer).collect();
     Write::Change(object.clone(), json!({"metadata": {"finalizers": others}}))
 }
 

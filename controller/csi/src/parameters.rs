@@ -32,12 +32,14 @@ impl Parameters {
 
     /// The Secret for a purpose, such as `node-stage`. Values that the requester controls never select the namespace.
     pub fn secret(&self, purpose: &str) -> Result<Option<Key>, String> {
-        let ((created, created_name), (requester, key)) = (&self.created, &self.requester);
+        let (created, created_name) = &self.created;
+        let (requester, key) = &self.requester;
         let part = |part: &str| {
             let text = self.reserved(&format!("{purpose}-secret-{part}"))?;
             let text = text.replace(&format!("${{{created}.name}}"), created_name);
             Some(text.replace(&format!("${{{requester}.namespace}}"), &key.namespace))
         };
+
         let (namespace, name) = match (part("namespace"), part("name")) {
             (None, None) => return Ok(None),
             (namespace, name) => (namespace.unwrap_or_default(), name.unwrap_or_default()),
@@ -46,6 +48,7 @@ impl Parameters {
         for (annotation, value) in self.annotations.iter().filter(|(_, value)| !value.contains('$')) {
             name = name.replace(&format!("${{{requester}.annotations['{annotation}']}}"), value);
         }
+
         match [&namespace, &name].iter().all(|text| names::dns1123_subdomain(text).is_empty()) {
             true => Ok(Some(Key::new(namespace, name))),
             false => Err(format!(

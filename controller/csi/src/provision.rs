@@ -33,19 +33,20 @@ const SECRETS: [(&str, &str); 5] = [
 ];
 
 pub fn job(world: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
-    let is_under_way = is_provisioning(claim);
+    let is_in_flight = is_provisioning(claim);
     let is_open = volume_name(claim).is_none();
-    let about = (is_open || is_under_way).then(|| world.claim_identity(key))??;
+    let about = (is_open || is_in_flight).then(|| world.claim_identity(key))??;
     let driver = claim.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONER));
     let is_provisioned = world.volume(&format!("pvc-{}", about.uid)).is_some();
     let is_wanted = is_open && !about.deleting;
+
     let planned = driver
         .filter(|driver| !is_provisioned && world.serves(driver))
-        .map(|by| provision_work(world, about, claim, by));
+        .map(|driver| provision_work(world, about, claim, driver));
     let work = match planned {
-        Some(Ok(work)) if is_under_way => work,
+        Some(Ok(work)) if is_in_flight => work,
         Some(Ok(_)) if is_wanted => Work::Write(add_finalizer(about, PROVISIONING_FINALIZER, json!({}))),
-        Some(Err(why)) if is_wanted => Work::Stuck(why),
+        Some(Err(error)) if is_wanted => Work::Stuck(error),
         _ if has_finalizer(about, PROVISIONING_FINALIZER) && (is_provisioned || !is_wanted) => {
             Work::Write(remove_finalizer(about, PROVISIONING_FINALIZER))
         }
@@ -55,7 +56,7 @@ pub fn job(world: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Op
 }
 
 fn is_provisioning(claim: &PersistentVolumeClaim) -> bool {
-    claim.metadata.finalizers.iter().flatten().any(|one| one == PROVISIONING_FINALIZER)
+    claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == PROVISIONING_FINALIZER)
 }
 
 /// Whether a driver may be copying from this PVC or snapshot.
@@ -83,13 +84,15 @@ fn provision_work(
     if spec.selector.is_some() {
         return Err("dynamic provisioning does not support a selector; remove it from the claim".into());
     }
+
     let parameters = Parameters {
         all: class.parameters.clone().unwrap_or_default(),
         created: ("pv", format!("pvc-{}", about.uid)),
         requester: ("pvc", Key::clone(&about.key)),
         annotations: claim.metadata.annotations.clone().unwrap_or_default(),
     };
-    let used = |mode: &String| {
+
+    let capability_for = |mode: &String| {
         let volume_mode = spec.volume_mode.clone();
         let mount_options = class.mount_options.clone();
         let access_modes = Some(vec![mode.clone()]);
@@ -101,19 +104,20 @@ fn provision_work(
     let request = CreateVolumeRequest {
         name: parameters.created.1.clone(),
         capacity_range: Some(CapacityRange { required_bytes }),
-        volume_capabilities: spec.access_modes.iter().flatten().map(used).collect(),
+        volume_capabilities: spec.access_modes.iter().flatten().map(capability_for).collect(),
         parameters: parameters.of_driver(),
         secrets: StringMap::new(),
         volume_content_source: source(world, &about.key.namespace, &spec, driver, required_bytes)?,
         accessibility_requirements: topology::required(world, class, node, &about.uid)?,
     };
+
     let object = volume(about, &spec, class, &parameters)?;
     let about = about.clone();
     let is_unwanted = about.deleting || volume_name(claim).is_some();
     let near = node.map_or(Near::Anywhere, Near::Node);
     let call = world.call(driver, near, parameters.secret("provisioner")?, Request::Create(request));
     Ok(call.then(move |response| match response {
-        Ok(response) => made(object, &response.volume, required_bytes),
+        Ok(response) => on_created(object, &response.volume, required_bytes),
         Err(failure) if failure.is_final && is_unwanted => vec![remove_finalizer(&about, PROVISIONING_FINALIZER)],
         Err(_) => Vec::new(),
     }))
@@ -134,6 +138,7 @@ fn volume(
             source[field] = json!({"namespace": key.namespace, "name": key.name});
         }
     }
+
     Ok(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {"name": parameters.created.1, "annotations": annotations, "finalizers": [PV_FINALIZER]},
@@ -146,7 +151,7 @@ fn volume(
     }))
 }
 
-fn made(mut object: Value, volume: &csi::Volume, required_bytes: i64) -> Vec<Write> {
+fn on_created(mut object: Value, volume: &csi::Volume, required_bytes: i64) -> Vec<Write> {
     object["spec"]["capacity"] = json!({"storage": size(volume.capacity_bytes.max(required_bytes))});
     object["spec"]["nodeAffinity"] = topology::affinity(&volume.accessible_topology);
     object["spec"]["csi"]["volumeHandle"] = json!(volume.volume_id);
@@ -177,6 +182,7 @@ fn source(
     if !["", namespace].contains(&meta::str_at(&named, &["namespace"])) {
         return Err("a dataSource must be in the claim's own namespace".into());
     }
+
     let original = match (meta::str_at(&named, &["apiGroup"]), kind) {
         (_, "") => return Ok(None),
         ("", "PersistentVolumeClaim") => world.volume_of(&key).map(|volume| DataSource {
@@ -192,19 +198,20 @@ fn source(
             ));
         }
     };
-    let why = match original {
+
+    let problem = match original {
         None => "is missing, not ready, or not a CSI volume".into(),
-        Some(it) if it.driver != driver => format!("belongs to another driver, {}", it.driver),
-        Some(it) if it.size_bytes > required_bytes => {
-            format!("has size {}; request at least that", size(it.size_bytes))
+        Some(original) if original.driver != driver => format!("belongs to another driver, {}", original.driver),
+        Some(original) if original.size_bytes > required_bytes => {
+            format!("has size {}; request at least that", size(original.size_bytes))
         }
         // Otherwise the kernel would parse user-written block data as a file system.
-        Some(it) if it.is_block == Some(spec.volume_mode.as_deref() != Some("Block")) => {
+        Some(original) if original.is_block == Some(spec.volume_mode.as_deref() != Some("Block")) => {
             "has another volumeMode".into()
         }
-        Some(it) => return Ok(Some(it.source)),
+        Some(original) => return Ok(Some(original.source)),
     };
-    Err(format!("its dataSource, the {kind} {key}, {why}"))
+    Err(format!("its dataSource, the {kind} {key}, {problem}"))
 }
 
 /// The content must reference the snapshot too, because any user can create a snapshot that names another's content.

@@ -20,11 +20,13 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
     if !is_reclaimable || !world.serves(volume.driver()) || is_needed(world, volume) {
         return None;
     }
+
     let annotations = volume.object.metadata.annotations.clone().unwrap_or_default();
     let deletes_data = owner.is_some()
         && volume.driven.spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
         && annotations.get(PROVISIONED_BY).is_some_and(|by| by == volume.driver());
     let attacher = attach::finalizer(volume.driver());
+
     let work = if has_finalizer(&about, &attacher) {
         Work::Write(remove_finalizer(&about, &attacher))
     } else if deletes_data && (!about.deleting || has_finalizer(&about, PV_FINALIZER)) {
@@ -47,8 +49,9 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
 }
 
 fn is_needed(world: &CsiState<'_>, volume: Volume<'_>) -> bool {
-    let mut unready = world.view.snapshot_contents.values().filter(|one| one.json["status"]["readyToUse"] != true);
-    world.view.volume_attachments.values().any(|one| attach::volume_name(one) == volume.driven.name)
-        || unready.any(|one| one.json["spec"]["source"]["volumeHandle"] == volume.handle())
+    let mut unready =
+        world.view.snapshot_contents.values().filter(|content| content.json["status"]["readyToUse"] != true);
+    world.view.volume_attachments.values().any(|attachment| attach::volume_name(attachment) == volume.driven.name)
+        || unready.any(|content| content.json["spec"]["source"]["volumeHandle"] == volume.handle())
         || claim_of(volume.object).is_some_and(|claim| is_source(world, "PersistentVolumeClaim", &claim))
 }

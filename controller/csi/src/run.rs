@@ -83,8 +83,8 @@ pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
         let begun = Instant::now();
         let view = task.executor.leading.view.read();
         let mut due = task.start_due_jobs(&view);
-        let has_drivers =
-            !view.csi_nodes.is_empty() || view.persistent_volumes.values().any(|one| CsiVolume::of(one).is_some());
+        let has_drivers = !view.csi_nodes.is_empty()
+            || view.persistent_volumes.values().any(|volume| CsiVolume::of(volume).is_some());
         drop(view);
         let rested = Instant::now() + REST_MIN.max(begun.elapsed() * 20).min(Duration::from_secs(1));
         loop {
@@ -92,7 +92,9 @@ pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
                 () = sleep_until(due.max(rested)) => break,
                 Some(Ok((uid, changed))) = task.running.join_next() => task.ended(&uid, changed),
                 received = updates.recv() => match received {
-                    Ok(Changes::These(changes)) if !changes.iter().any(|one| concerns(one, has_drivers)) => continue,
+                    Ok(Changes::These(changes)) if !changes.iter().any(|change| concerns(change, has_drivers)) => {
+                        continue;
+                    }
                     Err(RecvError::Closed) => return Ok(()),
                     _ => {}
                 },
@@ -118,6 +120,7 @@ impl Task {
         let is_seen = |last: &LastJob| last.revision.is_some_and(|revision| revision <= view.revision);
         let open: HashSet<_> = jobs.iter().map(|job| job.about.uid.clone()).collect();
         self.last.retain(|uid, last| !is_seen(last) || open.contains(uid));
+
         let mut due = now + BACKOFF_MAX;
         for job in jobs {
             let uid = job.about.uid.clone();
@@ -129,6 +132,7 @@ impl Task {
                 Some(last) if last.sort == sort => (last.backoff, last.retry_at),
                 _ => (Duration::ZERO, now),
             };
+
             if not_before > now {
                 due = due.min(not_before);
             } else if self.last.values().filter(|last| last.revision.is_none() && last.driver == driver).count()
@@ -149,7 +153,8 @@ impl Task {
     fn ended(&mut self, uid: &str, changed: bool) {
         let Some(last) = self.last.get_mut(uid) else { return };
         last.backoff = if changed { Duration::ZERO } else { (last.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
-        (last.revision, last.retry_at) = (Some(self.executor.client.revision()), Instant::now() + last.backoff);
+        last.revision = Some(self.executor.client.revision());
+        last.retry_at = Instant::now() + last.backoff;
     }
 }
 
@@ -158,12 +163,13 @@ impl Executor {
     async fn execute(self, Job { about, reason, work }: Job) -> bool {
         let (writes, mut failure) = match work {
             Work::Write(write) => (vec![write], None),
-            Work::Stuck(why) => (Vec::new(), Some(why)),
+            Work::Stuck(message) => (Vec::new(), Some(message)),
             Work::Call(call, continuation) => {
                 let response = self.call(*call).await;
                 (continuation(response.as_ref()), response.err().map(String::from))
             }
         };
+
         let before = self.client.revision();
         for write in writes {
             let written = self.write(&about, write).await;
@@ -178,8 +184,9 @@ impl Executor {
                 }
             }
         }
-        let Some(why) = failure else { return self.client.revision() > before };
-        self.record_event(&about, true, reason, why).await;
+
+        let Some(message) = failure else { return self.client.revision() > before };
+        self.record_event(&about, true, reason, message).await;
         false
     }
 
@@ -225,6 +232,7 @@ impl Executor {
                 return Ok(());
             }
         };
+
         let kind = kind(&of).ok_or_else(Status::no_such_resource)?;
         self.client.patch(&kind, &of.key.namespace, &of.key.name, subresource, PatchType::Merge, &patch).await?;
         Ok(())

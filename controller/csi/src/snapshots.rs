@@ -24,8 +24,10 @@ const NODE: &str = "skiff.dev/snapshot-node";
 pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
     let snapshots = world.view.snapshots.values();
     let contents = world.view.snapshot_contents.values();
-    let snapshots = snapshots.filter_map(|one| Some(snapshot(world, one)?.about(&one.identity, "SnapshotFailed")));
-    let contents = contents.filter_map(|one| Some(content(world, one)?.about(&one.identity, "SnapshotFailed")));
+    let snapshots =
+        snapshots.filter_map(|document| Some(snapshot(world, document)?.about(&document.identity, "SnapshotFailed")));
+    let contents =
+        contents.filter_map(|document| Some(content(world, document)?.about(&document.identity, "SnapshotFailed")));
     snapshots.chain(contents).collect()
 }
 
@@ -37,6 +39,7 @@ fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document)
         let is_open = ["", about.uid.as_str()].contains(&meta::str_at(named, &["uid"]));
         is_open && named["namespace"] == about.key.namespace && named["name"] == about.key.name
     });
+
     if about.deleting {
         let is_ours = has_finalizer(about, SNAPSHOT_FINALIZER) && SNAPSHOT_DRIVER.get(json).is_some();
         return match content.filter(|content| content.json["spec"]["deletionPolicy"] == "Delete") {
@@ -46,12 +49,14 @@ fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document)
             None => Some(Work::Write(remove_finalizer(about, SNAPSHOT_FINALIZER))),
         };
     }
+
     let claim = source["persistentVolumeClaimName"].as_str().map(|name| Key::new(&about.key.namespace, name));
     let volume = claim.and_then(|claim| world.volume_of(&claim));
     let driver = content.map(|content| meta::str_at(&content.json, &["spec", "driver"])).or(volume.map(Volume::driver));
     let Some(driver) = driver else {
         return Some(Work::Stuck("its source is missing, not bound, or not a CSI volume".into()));
     };
+
     Some(Work::Write(match content {
         _ if !world.serves(driver) => return None,
         _ if !has_finalizer(about, SNAPSHOT_FINALIZER) => {
@@ -68,7 +73,7 @@ fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document)
         }
         None => match new_content(world, json, name, volume?) {
             Ok(object) => Write::Create(object),
-            Err(why) => return Some(Work::Stuck(why)),
+            Err(error) => return Some(Work::Stuck(error)),
         },
     }))
 }
@@ -99,16 +104,17 @@ fn parameters(class: &Value, content: &str, snapshot: &Value) -> Parameters {
 fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
     let driver = volume.driver();
     let named = snapshot["spec"]["volumeSnapshotClassName"].as_str();
-    let is_meant = |class: &&Value| {
+    let is_selected = |class: &&Value| {
         let is_default = meta::annotation(class, DEFAULT_MARK) == Some("true");
         class["driver"] == driver && named.map_or(is_default, |name| name == meta::name(class))
     };
-    let classes: Vec<_> = world.view.snapshot_classes.values().map(|class| &class.json).filter(is_meant).collect();
+    let classes: Vec<_> = world.view.snapshot_classes.values().map(|class| &class.json).filter(is_selected).collect();
     let [class] = classes[..] else {
         return Err(format!(
             "it names no VolumeSnapshotClass of driver {driver}, and the driver has no single default class"
         ));
     };
+
     let reference = json!({"apiVersion": format!("{SNAPSHOTS}/v1"), "kind": "VolumeSnapshot",
         "namespace": meta::namespace(snapshot), "name": meta::name(snapshot), "uid": meta::uid(snapshot)});
     let mut annotations =
@@ -116,6 +122,7 @@ fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Vol
     if let [node] = &world.nodes(driver, Near::Volume(volume.object))[..] {
         annotations.insert(NODE.into(), node.clone());
     }
+
     Ok(json!({
         "apiVersion": format!("{SNAPSHOTS}/v1"), "kind": "VolumeSnapshotContent",
         "metadata": {"name": name, "annotations": annotations, "finalizers": [CONTENT_FINALIZER]},
@@ -131,14 +138,15 @@ fn content(world: &CsiState<'_>, Document { identity, json }: &Document) -> Opti
     let spec = &json["spec"];
     let driver = meta::str_at(spec, &["driver"]);
     let snapshot = &spec["volumeSnapshotRef"];
-    let is_deleting =
-        about.deleting && world.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|one| one.deleting);
+    let is_deleting = about.deleting
+        && world.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|identity| identity.deleting);
     if !is_deleting && json["status"]["readyToUse"] == true || !world.serves(driver) {
         return None;
     }
     if !has_finalizer(&about, CONTENT_FINALIZER) {
         return (!about.deleting).then(|| Work::Write(add_finalizer(&about, CONTENT_FINALIZER, json!({}))));
     }
+
     let near = meta::annotation(json, NODE).map_or(Near::Anywhere, Near::Node);
     let call = |request| {
         world.call(
@@ -148,6 +156,7 @@ fn content(world: &CsiState<'_>, Document { identity, json }: &Document) -> Opti
             request,
         )
     };
+
     let class = world.view.snapshot_classes.get(&Key::new("", meta::str_at(spec, &["volumeSnapshotClassName"])));
     let preprovisioned = spec["source"]["snapshotHandle"].as_str();
     Some(match (json["status"]["snapshotHandle"].as_str().or(preprovisioned), class) {

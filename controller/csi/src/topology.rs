@@ -26,8 +26,9 @@ pub fn required(
             class.provisioner
         ));
     }
+
     let requisite: Vec<_> =
-        places.into_iter().filter(|one| !one.is_empty()).map(|segments| Topology { segments }).collect();
+        places.into_iter().filter(|segments| !segments.is_empty()).map(|segments| Topology { segments }).collect();
     let Some(first) = uid.bytes().map(usize::from).sum::<usize>().checked_rem(requisite.len()) else { return Ok(None) };
     let preferred = [&requisite[first..], &requisite[..first]].concat();
     Ok(Some(TopologyRequirement { requisite, preferred }))
@@ -43,7 +44,10 @@ fn is_allowed(class: &StorageClass, labels: &StringMap) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let mut each = terms.iter().map(|term| term.match_label_expressions.as_deref().unwrap_or_default());
     terms.is_empty()
-        || each.any(|all| all.iter().all(|one| labels.get(&one.key).is_some_and(|is| one.values.contains(is))))
+        || each.any(|all| {
+            all.iter()
+                .all(|expression| labels.get(&expression.key).is_some_and(|value| expression.values.contains(value)))
+        })
 }
 
 /// The PV's node affinity. Null if the volume is accessible everywhere.

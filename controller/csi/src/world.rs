@@ -81,7 +81,7 @@ impl<'a> CsiState<'a> {
     /// A driver's entry in a node's CSINode.
     pub fn entry(&self, node: &str, driver: &str) -> Option<&'a Value> {
         let object = &self.view.csi_nodes.get(&Key::new("", node))?.json;
-        meta::list_at(object, &["spec", "drivers"]).iter().find(|one| one["name"] == driver)
+        meta::list_at(object, &["spec", "drivers"]).iter().find(|entry| entry["name"] == driver)
     }
 
     pub fn claim_identity(&self, key: &Key) -> Option<&'a Arc<Identity>> {

@@ -48,24 +48,27 @@ impl WriteContext {
 pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions: &'a [Action]) -> Outcome {
     let leading = &*writing.leading;
     let name = writing.controller.name();
-    let lines = skiff_reconcile::chains(actions);
-    let (pod_creates, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| creates_pod(line));
-    let write = |line: Vec<&'a Action>| async move {
+    let chains = skiff_reconcile::chains(actions);
+    let (pod_creates, others): (Vec<_>, Vec<_>) = chains.into_iter().partition(|chain| creates_pod(chain));
+
+    let write = |chain: Vec<&'a Action>| async move {
         // The semaphore is never closed.
         let _permit = writing.write_slots.acquire().await;
         // Boxed, because the future is large and thousands may be waiting.
-        Box::pin(act_in_turn(leading, &line, name, key)).await
+        Box::pin(act_in_turn(leading, &chain, name, key)).await
     };
+
     let mut pod_creates: Vec<_> = pod_creates.into_iter().map(write).collect();
     // A failure of the first pod stops the rest, so start with another one after each failure.
     let first = writing.failed_plans.load(Ordering::Relaxed).checked_rem(pod_creates.len()).unwrap_or(0);
     pod_creates.rotate_left(first);
     // Run deletions concurrently, because they free capacity for the new pods.
-    let (written, made) = tokio::join!(join_all(others.into_iter().map(write)), slow_start(pod_creates));
+    let (written, created) = tokio::join!(join_all(others.into_iter().map(write)), slow_start(pod_creates));
+
     let mut revision = 0;
     let mut failure = None;
     let mut rejection = None;
-    for result in written.into_iter().chain(made) {
+    for result in written.into_iter().chain(created) {
         match result {
             Ok(written) => revision = written.max(revision),
             Err((action, status)) => {
@@ -91,6 +94,7 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
             }
         }
     }
+
     if let Some(status) = &failure {
         writing.failed_plans.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(code = status.code, reason = status.reason, "a write failed; planning again");
@@ -99,8 +103,9 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
     } else {
         report_write(key, None);
     }
-    if let Some(why) = rejection {
-        revision = revision.max(report_rejection(writing, key, &why).await);
+
+    if let Some(message) = rejection {
+        revision = revision.max(report_rejection(writing, key, &message).await);
     }
     Outcome { revision, failed: failure.is_some() }
 }
@@ -116,18 +121,19 @@ async fn slow_start<T, E>(mut writes: Vec<impl Future<Output = Result<T, E>>>) -
     let mut size = 1;
     while !writes.is_empty() && results.iter().all(Result::is_ok) {
         let rest = writes.split_off(size.min(writes.len()));
-        results.extend(join_all(std::mem::replace(&mut writes, rest)).await);
+        let batch = std::mem::replace(&mut writes, rest);
+        results.extend(join_all(batch).await);
         size = size.saturating_mul(GROWTH);
     }
     results
 }
 
 /// Reports on the owner why an object cannot be created. If that fails, it is retried with the next rejection.
-async fn report_rejection(writing: &WriteContext, key: &Key, why: &str) -> u64 {
+async fn report_rejection(writing: &WriteContext, key: &Key, message: &str) -> u64 {
     let leading = &*writing.leading;
     let name = writing.controller.name();
     let mut revision = 0;
-    for action in rejection_actions(writing, key, why) {
+    for action in rejection_actions(writing, key, message) {
         match act(leading, &action, name).await {
             Ok(written) => revision = written.max(revision),
             Err(status) => {
@@ -140,7 +146,7 @@ async fn report_rejection(writing: &WriteContext, key: &Key, why: &str) -> u64 {
 }
 
 /// The controller's actions for reporting a rejection.
-fn rejection_actions(writing: &WriteContext, key: &Key, why: &str) -> Vec<Action> {
+fn rejection_actions(writing: &WriteContext, key: &Key, message: &str) -> Vec<Action> {
     let leading = &writing.leading;
     let controller = writing.controller;
     let liveness = leading.liveness.borrow().clone();
@@ -157,7 +163,7 @@ fn rejection_actions(writing: &WriteContext, key: &Key, why: &str) -> Vec<Action
                 usage: &leading.api.usage(),
             },
             key,
-            why,
+            message,
         )
     });
     actions.unwrap_or_default()
@@ -248,6 +254,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
             return Ok(client.revision());
         }
     };
+
     match result {
         // A delete may return the object's previous version.
         Ok(_) if matches!(action, Action::Delete { .. }) => Ok(client.revision()),

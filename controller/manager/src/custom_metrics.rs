@@ -18,7 +18,8 @@ pub async fn run(leading: LeaderContext) -> TaskResult {
         let needed = skiff_reconcile::queries(&leading.view.read(), &leading.api.usage());
         if needed != active || !needed.is_empty() && at.elapsed() >= REFRESH_INTERVAL {
             leading.api.fetch_custom_metrics(needed.clone()).await;
-            (active, at) = (needed, Instant::now());
+            active = needed;
+            at = Instant::now();
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
         // With no active queries, only a cluster change can add one.

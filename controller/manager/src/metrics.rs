@@ -37,7 +37,8 @@ impl Reporter {
 impl Drop for Reporter {
     fn drop(&mut self) {
         if let Some(state) = CONTROLLERS.lock().get_mut(self.0) {
-            (state.ready, state.acting) = (0, 0);
+            state.ready = 0;
+            state.acting = 0;
         }
     }
 }
@@ -58,6 +59,7 @@ fn text(all: &BTreeMap<&'static str, State>) -> String {
         };
         metrics::histogram(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), buckets(of(state)))))
     };
+
     [
         plain("workqueue_depth", "Keys that wait to be reconciled.", |s| s.ready as u64),
         plain("workqueue_adds_total", "Keys added to the queue.", |s| s.counts.adds),

@@ -75,12 +75,14 @@ impl Worker {
         let Changes::These(changes) = changes else {
             return if bug!("missed_news_forgotten") { Ok(()) } else { self.resync_all() };
         };
+
         let controller = self.writing.controller;
         let reads = controller.reads();
         let mut relevant = changes.iter().filter(|change| reads.matches(&change.resource)).peekable();
         if relevant.peek().is_none() {
             return Ok(());
         }
+
         let now = self.now();
         let view = self.writing.leading.view.read();
         let mut result = Ok(());
@@ -103,7 +105,9 @@ impl Worker {
         let view = self.writing.leading.view.read();
         let all = supervise::catch_panic(controller.name(), &"all keys", || controller.all(&view))
             .map_err(|_| NeedsResync)?;
-        all.into_iter().for_each(|key| self.runner.add(key, now));
+        for key in all {
+            self.runner.add(key, now);
+        }
         Ok(())
     }
 
@@ -119,6 +123,7 @@ impl Worker {
         if view.revision < leading.from_revision && !bug!("begins_with_an_old_view") {
             return (work, false);
         }
+
         self.runner.reached(view.revision, self.now());
         for _ in 0..PLANS_AT_ONCE {
             let now = self.now();
@@ -132,6 +137,7 @@ impl Worker {
                 reached: &*leading.reached,
                 usage: &usage,
             };
+
             let planned = supervise::catch_panic(controller.name(), &key, || controller.plan(&context, &key));
             // A key whose plan panics is retried with backoff, so it does not block the others.
             let Ok(Plan { actions, again_at }) = planned else {
@@ -143,6 +149,7 @@ impl Worker {
                 self.runner.settled(&key, again_at, self.now());
                 continue;
             }
+
             tracing::debug!(%key, actions = actions.len(), revision = view.revision, "the state differs from the desired one");
             self.runner.start_writes(&key, again_at);
             work.push(Work { writing: self.writing.clone(), key, actions });

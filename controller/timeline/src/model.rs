@@ -194,16 +194,18 @@ impl Workload {
         all
     }
 
-    pub(crate) fn add(&mut self, one: Phase) {
-        let is_storage = matches!(one.step, Step::Fence | Step::Attach);
+    pub(crate) fn add(&mut self, added: Phase) {
+        let is_storage = matches!(added.step, Step::Fence | Step::Attach);
         let phases = if is_storage { &mut self.storage_phases } else { &mut self.phases };
 
-        match phases.binary_search_by_key(&one.step, |phase| phase.step) {
-            Err(index) => phases.insert(index, one),
+        match phases.binary_search_by_key(&added.step, |phase| phase.step) {
+            Err(index) => phases.insert(index, added),
             Ok(index) => {
                 let all = &mut phases[index];
-                (all.from_ms, all.to_ms) = (all.from_ms.min(one.from_ms), all.to_ms.max(one.to_ms));
-                (all.longest_ms, all.count) = (all.longest_ms.max(one.longest_ms), all.count + 1);
+                all.from_ms = all.from_ms.min(added.from_ms);
+                all.to_ms = all.to_ms.max(added.to_ms);
+                all.longest_ms = all.longest_ms.max(added.longest_ms);
+                all.count += 1;
             }
         }
     }

@@ -81,11 +81,15 @@ pub struct Recorder {
 impl Recorder {
     /// Continues the stored history.
     pub fn new(stored: impl IntoIterator<Item = Incident>, at: &Observation<'_>) -> Recorder {
-        let incidents: BTreeMap<_, _> = stored.into_iter().map(|one| (one.id.clone(), one)).collect();
-        let is_open = |one: &&Incident| one.end_ms.is_none_or(|end_ms| at.now_ms - end_ms <= LINGER_MS);
-        let open =
-            incidents.values().filter(is_open).map(|one| (one.id.clone(), one.stored_traffic_end_ms())).collect();
-        let template = |one: Rollout<'_>| (one.uid().to_owned(), (one.metadata.generation, one.template_hash()));
+        let incidents: BTreeMap<_, _> = stored.into_iter().map(|incident| (incident.id.clone(), incident)).collect();
+        let is_open = |incident: &&Incident| incident.end_ms.is_none_or(|end_ms| at.now_ms - end_ms <= LINGER_MS);
+        let open = incidents
+            .values()
+            .filter(is_open)
+            .map(|incident| (incident.id.clone(), incident.stored_traffic_end_ms()))
+            .collect();
+        let template =
+            |rollout: Rollout<'_>| (rollout.uid().to_owned(), (rollout.metadata.generation, rollout.template_hash()));
         let templates = Rollout::all(at.view).map(template).collect();
         let mut recorder = Recorder { incidents, open, templates, ..Recorder::default() };
         recorder.resync(at);
@@ -97,14 +101,17 @@ impl Recorder {
         self.trackers.clear();
         self.templates.retain(|uid, _| at.view.identity(uid).is_some());
         self.resumed_ms = at.now_ms;
+
         for id in self.open.keys().cloned().collect::<Vec<_>>() {
             let Some(incident) = self.incidents.get_mut(&id) else { continue };
             for workload in incident.workloads.iter().filter(|_| incident.end_ms.is_none()) {
                 let tracker = Tracker::resume(incident, workload, at.view);
                 self.trackers.entry(workload.namespace.clone()).or_default().push(tracker);
             }
+
             let is_rollout = incident.r#type == IncidentType::Rollout;
-            let is_deleted = is_rollout && incident.workloads.iter().all(|one| at.view.identity(&one.uid).is_none());
+            let is_deleted =
+                is_rollout && incident.workloads.iter().all(|workload| at.view.identity(&workload.uid).is_none());
             if incident.end_ms.is_none() && (is_rollout || incident.awaits_traffic(at.now_ms)) {
                 incident.interrupted = true;
                 self.touch(&id, at.now_ms);
@@ -113,8 +120,13 @@ impl Recorder {
                 self.end(&id, Outcome::Deleted, at.now_ms);
             }
         }
-        Rollout::all(at.view).for_each(|rollout| self.workload_changed(&rollout, at.now_ms));
-        at.liveness.0.keys().for_each(|node| self.node_changed(node, at));
+
+        for rollout in Rollout::all(at.view) {
+            self.workload_changed(&rollout, at.now_ms);
+        }
+        for node in at.liveness.0.keys() {
+            self.node_changed(node, at);
+        }
     }
 
     /// Records that `name` became the leader and now runs the controllers.
@@ -169,6 +181,7 @@ impl Recorder {
             let end_ms = incident.end_ms;
             let traffic_end_ms = incident.traffic_end_ms();
             let node = (incident.r#type == IncidentType::Failover && end_ms.is_none()).then(|| incident.name.clone());
+
             let has_counts = !incident.awaits_traffic(at.now_ms);
             if has_counts && covered_ms != traffic_end_ms {
                 let before = incident.traffic.clone();
@@ -178,13 +191,17 @@ impl Recorder {
                 }
                 self.open.insert(id.clone(), traffic_end_ms);
             }
-            node.inspect(|node| self.node_changed(node, at));
+            if let Some(node) = &node {
+                self.node_changed(node, at);
+            }
+
             let is_awaited = || self.trackers.values().flatten().any(|t| t.incident == id && t.awaits_restoration());
             let ended_ms = end_ms.map_or(0, |end_ms| at.now_ms - end_ms);
             if ended_ms > LINGER_MAX_MS || (ended_ms > LINGER_MS && has_counts && !is_awaited()) {
                 self.close(&id);
             }
         }
+
         let due = self.due.extract_if(.., |_, due_ms| *due_ms <= at.now_ms);
         due.map(|(id, _)| (id.clone(), self.incidents.get(&id).cloned())).collect()
     }
@@ -201,16 +218,18 @@ impl Recorder {
         self.sequence += 1;
         incident.id = format!("{now_ms:013}-{}", self.sequence);
         incident.start_ms = incident.phases.first().map_or(incident.detected_ms, |phase| phase.from_ms);
+
         let (all_max, source_max) = incident.r#type.limits();
-        let all: Vec<_> = self.incidents.values().filter(|one| one.r#type == incident.r#type).collect();
-        let is_same_source = |one: &&&Incident| {
-            one.namespace == incident.namespace && (!one.namespace.is_empty() || one.name == incident.name)
+        let all: Vec<_> = self.incidents.values().filter(|other| other.r#type == incident.r#type).collect();
+        let is_same_source = |other: &&&Incident| {
+            other.namespace == incident.namespace && (!other.namespace.is_empty() || other.name == incident.name)
         };
         let same: Vec<_> = all.iter().filter(is_same_source).collect();
         let oldest = if same.len() >= source_max { Some(*same[0]) } else { (all.len() >= all_max).then(|| all[0]) };
         if let Some(oldest) = oldest.map(|oldest| oldest.id.clone()) {
             self.remove(&oldest, now_ms);
         }
+
         let id = incident.id.clone();
         self.open.insert(id.clone(), 0);
         self.incidents.insert(id.clone(), incident);
@@ -220,7 +239,8 @@ impl Recorder {
 
     fn end(&mut self, id: &str, outcome: Outcome, now_ms: i64) {
         let Some(incident) = self.incidents.get_mut(id).filter(|incident| incident.end_ms.is_none()) else { return };
-        (incident.end_ms, incident.outcome) = (Some(now_ms), Some(outcome));
+        incident.end_ms = Some(now_ms);
+        incident.outcome = Some(outcome);
         // The node may have returned while there was no leader.
         incident.interrupted |= now_ms - self.resumed_ms < RETURNED_MS && incident.detected_ms < self.resumed_ms;
         self.touch(id, now_ms);
@@ -270,7 +290,9 @@ impl Recorder {
                 changed.push(tracker.incident.clone());
             }
         }
-        changed.iter().for_each(|id| self.touch(id, at.now_ms));
+        for id in &changed {
+            self.touch(id, at.now_ms);
+        }
     }
 
     fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
@@ -284,14 +306,18 @@ impl Recorder {
                 changed.push(tracker.incident.clone());
             }
         }
-        changed.iter().for_each(|id| self.touch(id, at.now_ms));
+        for id in &changed {
+            self.touch(id, at.now_ms);
+        }
     }
 
     /// The workload's rollout in progress.
     fn rollout_of(&self, namespace: &str, uid: &str) -> Option<String> {
         let trackers = self.trackers.get(namespace)?.iter().filter(|tracker| tracker.workload == uid);
         let mut incidents = trackers.filter_map(|tracker| self.incidents.get(&tracker.incident));
-        incidents.find(|one| one.r#type == IncidentType::Rollout && one.end_ms.is_none()).map(|one| one.id.clone())
+        incidents
+            .find(|incident| incident.r#type == IncidentType::Rollout && incident.end_ms.is_none())
+            .map(|incident| incident.id.clone())
     }
 
     fn workload_changed(&mut self, rollout: &Rollout<'_>, now_ms: i64) {
@@ -306,7 +332,8 @@ impl Recorder {
             if known.is_none_or(|(_, known)| known != hash) {
                 if let Some(id) = self.rollout_of(namespace, uid) {
                     if cause.as_deref().is_some_and(is_rollback) {
-                        let workloads = self.incidents.get_mut(&id).into_iter().flat_map(|one| &mut one.workloads);
+                        let workloads =
+                            self.incidents.get_mut(&id).into_iter().flat_map(|incident| &mut incident.workloads);
                         for workload in workloads {
                             workload.failure.get_or_insert_with(|| "it was rolled back".into());
                         }
@@ -316,6 +343,7 @@ impl Recorder {
                 self.begin_rollout(rollout, namespace, cause, now_ms);
             }
         }
+
         let Some(id) = self.rollout_of(namespace, uid) else { return };
         let workloads = self.incidents.get_mut(&id).into_iter().flat_map(|incident| &mut incident.workloads);
         for workload in workloads {
@@ -331,12 +359,15 @@ impl Recorder {
         let uid = rollout.uid();
         let incidents = &self.incidents;
         // The pods from now on are not those of an earlier rollout.
-        let is_rollout = |id: &String| incidents.get(id).is_some_and(|one| one.r#type == IncidentType::Rollout);
-        let trackers = self.trackers.get_mut(namespace).into_iter();
-        trackers.for_each(|all| all.retain(|tracker| tracker.workload != uid || !is_rollout(&tracker.incident)));
+        let is_rollout =
+            |id: &String| incidents.get(id).is_some_and(|incident| incident.r#type == IncidentType::Rollout);
+        if let Some(trackers) = self.trackers.get_mut(namespace) {
+            trackers.retain(|tracker| tracker.workload != uid || !is_rollout(&tracker.incident));
+        }
         if !rollout.is_rolling {
             return;
         }
+
         let kind = rollout.kind.to_owned();
         let name = rollout.metadata.name.clone().unwrap_or_default();
         let namespace = namespace.to_owned();
@@ -357,6 +388,7 @@ impl Recorder {
             workloads: vec![workload],
             ..Incident::default()
         };
+
         let id = self.begin(incident, now_ms);
         self.trackers.entry(namespace).or_default().push(Tracker::new(&id, uid));
     }
@@ -364,11 +396,12 @@ impl Recorder {
     /// The node's failovers that may still change.
     fn failovers_of<'r>(&'r self, node: &'r str) -> impl Iterator<Item = &'r Incident> {
         let open = self.open.keys().filter_map(|id| self.incidents.get(id));
-        open.filter(move |one| one.r#type == IncidentType::Failover && one.name == node)
+        open.filter(move |incident| incident.r#type == IncidentType::Failover && incident.name == node)
     }
 
     fn node_changed(&mut self, node: &str, at: &Observation<'_>) {
-        let current = self.failovers_of(node).find(|one| one.end_ms.is_none()).map(|one| one.id.clone());
+        let current =
+            self.failovers_of(node).find(|incident| incident.end_ms.is_none()).map(|incident| incident.id.clone());
         let outcome = if at.view.nodes.get(&Key::new("", node)).is_none() {
             Outcome::Deleted
         } else if at.is_failing_over(node) {
@@ -387,18 +420,26 @@ impl Recorder {
 
     fn begin_failover(&mut self, node: &str, at: &Observation<'_>) {
         let now_ms = at.now_ms;
-        self.failovers_of(node).map(|one| one.id.clone()).collect::<Vec<_>>().iter().for_each(|id| self.untrack(id));
-        let is_recent = |one: &&mut Incident| one.r#type == IncidentType::Failover && now_ms - one.detected_ms < 60_000;
+        let earlier: Vec<_> = self.failovers_of(node).map(|incident| incident.id.clone()).collect();
+        for id in &earlier {
+            self.untrack(id);
+        }
+
+        let is_recent = |incident: &&mut Incident| {
+            incident.r#type == IncidentType::Failover && now_ms - incident.detected_ms < 60_000
+        };
         if let Some(last) = self.incidents.values_mut().filter(is_recent).nth(FAILOVERS_PER_MINUTE - 1) {
             last.other_nodes += 1;
             let id = last.id.clone();
             return self.touch(&id, now_ms);
         }
+
         let silence_ms = (at.silence_ms)(node).filter(|silence_ms| *silence_ms <= DETECTION_MAX_MS);
         let phases = silence_ms.map(|ms| Phase::new(Step::Detection, now_ms - ms, now_ms)).into_iter().collect();
         let incident =
             Incident { kind: "Node".into(), name: node.into(), detected_ms: now_ms, phases, ..Incident::default() };
         let id = self.begin(incident, now_ms);
+
         let mut found: Vec<(Workload, Tracker)> = Vec::new();
         for (key, pod) in at.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting()) {
             let (kind, name, uid) = workload_of(at.view, &pod.identity);
@@ -414,6 +455,7 @@ impl Recorder {
                 tracker.add_lost(pod, Step::Withdrawal, Some(now_ms));
             }
         }
+
         for (workload, tracker) in found {
             self.trackers.entry(workload.namespace.clone()).or_default().push(tracker);
             self.incidents.entry(id.clone()).and_modify(|incident| incident.workloads.push(workload));

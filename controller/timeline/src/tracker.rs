@@ -124,6 +124,7 @@ impl Tracker {
         let owners = view.dependents(&workload.uid).map(|owned| owned.uid.as_str()).chain([workload.uid.as_str()]);
         let bare = view.identity(&workload.uid).filter(|_| workload.kind == "Pod");
         let bare = bare.and_then(|identity| view.pods.get(&identity.key));
+
         for pod in owners.flat_map(|owner| view.pods_of(owner).map(|(_, pod)| pod)).chain(bare) {
             let is_new = pod.created.is_some_and(|created| created.as_second() >= incident.detected_ms / 1000);
             if incident.r#type == IncidentType::Failover && pod.node.as_deref() == Some(&incident.name) {
@@ -168,7 +169,9 @@ impl Tracker {
     /// Applies a change to one of the workload's pods, and returns whether the incident changed. `view` may be newer
     /// than the change.
     pub fn pod_changed(&mut self, incident: &mut Incident, change: &Change, view: &View, now_ms: i64) -> bool {
-        let Some(index) = incident.workloads.iter().position(|one| one.uid == self.workload) else { return false };
+        let Some(index) = incident.workloads.iter().position(|workload| workload.uid == self.workload) else {
+            return false;
+        };
         let Some(after) = &change.after else {
             if let Some(before) = &change.before {
                 self.pods.remove(&before.uid);
@@ -247,7 +250,10 @@ impl Tracker {
     pub fn slice_changed(&mut self, incident: &mut Incident, slice: &Slice, now_ms: i64) -> bool {
         let is_failover = incident.r#type == IncidentType::Failover;
         let end_ms = incident.end_ms;
-        let Some(workload) = incident.workloads.iter_mut().find(|one| one.uid == self.workload) else { return false };
+        let Some(workload) = incident.workloads.iter_mut().find(|workload| workload.uid == self.workload) else {
+            return false;
+        };
+
         let mut has_changed = false;
         for Endpoint { target_ref: Target { uid }, conditions } in slice.endpoints.iter().flatten() {
             let Some(progress) = self.pods.get_mut(uid) else { continue };
@@ -258,6 +264,7 @@ impl Tracker {
                 (Step::Restoration, true) if end_ms.is_some() => progress.since_ms = end_ms,
                 _ => continue,
             }
+
             has_changed = true;
             progress.complete(workload, Step::Restoration, now_ms);
             if !(is_failover && step == Step::Withdrawal) {
@@ -273,8 +280,11 @@ impl Progress {
     fn complete(&mut self, workload: &mut Workload, next: Step, now_ms: i64) {
         if let Some(phase) = self.since_ms.map(|since_ms| Phase::new(self.next, since_ms, now_ms)) {
             workload.add(phase);
-            self.named.into_iter().for_each(|named| workload.pods[named].phases.push(phase));
+            if let Some(named) = self.named {
+                workload.pods[named].phases.push(phase);
+            }
         }
-        (self.next, self.since_ms) = (next, Some(now_ms));
+        self.next = next;
+        self.since_ms = Some(now_ms);
     }
 }

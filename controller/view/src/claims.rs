@@ -69,7 +69,7 @@ pub fn waits_for_pod(class: &StorageClass) -> bool {
 pub fn is_for(reference: &ObjectReference, key: &Key, uid: Option<&str>) -> bool {
     let names = reference.namespace.as_deref() == Some(&key.namespace) && reference.name.as_deref() == Some(&key.name);
     let is_open = |uid: &&String| !uid.is_empty();
-    names && reference.uid.as_ref().filter(is_open).is_none_or(|theirs| Some(theirs.as_str()) == uid)
+    names && reference.uid.as_ref().filter(is_open).is_none_or(|bound_uid| Some(bound_uid.as_str()) == uid)
 }
 
 /// Whether the claim is `ReadWriteOncePod`.
@@ -100,8 +100,8 @@ pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
 fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm; 2] {
     [("In", Some(places.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(|(operator, values)| {
         let mut term = term.clone();
-        let one = NodeSelectorRequirement { key: key.into(), operator: operator.into(), values };
-        term.match_expressions.get_or_insert_default().push(one);
+        let requirement = NodeSelectorRequirement { key: key.into(), operator: operator.into(), values };
+        term.match_expressions.get_or_insert_default().push(requirement);
         term
     })
 }
@@ -114,16 +114,22 @@ pub fn storage(amounts: Option<&BTreeMap<String, Amount>>) -> i64 {
 
 /// Whether a volume satisfies a claim, regardless of its current binding.
 pub fn satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let (Some(has), Some(asks)) = (&volume.spec, &claim.spec) else { return false };
+    let Some(offered) = &volume.spec else { return false };
+    let Some(requested) = &claim.spec else { return false };
+
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".into());
     let is_selected = || {
-        let selector = asks.selector.as_ref().map(|selector| Selector::of(selector, &Labels::new(), None, None));
+        let selector = requested.selector.as_ref().map(|selector| Selector::of(selector, &Labels::new(), None, None));
         selector.is_none_or(|selector| selector.matches(volume.metadata.labels.as_ref().unwrap_or(&Labels::new())))
     };
-    has.storage_class_name.as_deref().unwrap_or_default() == class_of(claim).unwrap_or_default()
-        && mode(&has.volume_mode) == mode(&asks.volume_mode)
-        && asks.access_modes.iter().flatten().all(|mode| has.access_modes.iter().flatten().any(|one| one == mode))
-        && storage(has.capacity.as_ref()) >= storage(asks.resources.as_ref().and_then(|r| r.requests.as_ref()))
+    offered.storage_class_name.as_deref().unwrap_or_default() == class_of(claim).unwrap_or_default()
+        && mode(&offered.volume_mode) == mode(&requested.volume_mode)
+        && requested
+            .access_modes
+            .iter()
+            .flatten()
+            .all(|mode| offered.access_modes.iter().flatten().any(|supported| supported == mode))
+        && storage(offered.capacity.as_ref()) >= storage(requested.resources.as_ref().and_then(|r| r.requests.as_ref()))
         && is_selected()
 }
 

@@ -17,9 +17,11 @@ pub struct DeviceClaim {
 
 /// The spec's entries, with generated claim names filled in from the status.
 pub(crate) fn resolve_names(mut wanted: Vec<DeviceClaim>, generated: &[DeviceClaim]) -> Box<[DeviceClaim]> {
-    for one in wanted.iter_mut().filter(|one| one.template.is_some()) {
-        one.claim =
-            generated.iter().find(|generated| generated.name == one.name).and_then(|generated| generated.claim.clone());
+    for device in wanted.iter_mut().filter(|device| device.template.is_some()) {
+        device.claim = generated
+            .iter()
+            .find(|generated| generated.name == device.name)
+            .and_then(|generated| generated.claim.clone());
     }
     wanted.into()
 }

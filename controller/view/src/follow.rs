@@ -17,26 +17,32 @@ pub type Guard = fn(&Key, &mut dyn FnMut()) -> bool;
 pub async fn follow(feed: impl Stream<Item = FeedEvent> + Send, publisher: Arc<Publisher>, guard: Guard) {
     let mut feed = std::pin::pin!(feed);
     let mut batch = Vec::new();
-    let mut fresh = false;
+    let mut is_reset = false;
     let mut kinds = None;
-    while let Some(one) = feed.next().await {
-        match one {
+
+    while let Some(event) = feed.next().await {
+        match event {
             FeedEvent::Reset => {
                 batch.clear();
-                fresh = true;
+                is_reset = true;
             }
             FeedEvent::Object { resource, key, json } => batch.push((resource, key, json)),
             FeedEvent::Kinds(these) => kinds = Some(these),
             FeedEvent::Reached(reached) => {
-                let mut view = if fresh { View::empty(publisher.last().disabled) } else { publisher.last() };
+                let mut view = if is_reset { View::empty(publisher.last().disabled) } else { publisher.last() };
                 let changes = apply_batch(&mut view, batch.drain(..), guard);
                 view.revision = reached;
                 // Publish new kinds together with their objects, never earlier.
-                kinds.take().into_iter().for_each(|kinds| view.set_kinds(kinds));
-                let notification = match std::mem::take(&mut fresh) {
-                    true => Some(Changes::Everything),
-                    false => Some(changes).filter(|c| !c.is_empty()).map(|c| Changes::These(c.into())),
+                if let Some(kinds) = kinds.take() {
+                    view.set_kinds(kinds);
+                }
+
+                let notification = if is_reset {
+                    Some(Changes::Everything)
+                } else {
+                    (!changes.is_empty()).then(|| Changes::These(changes.into()))
                 };
+                is_reset = false;
                 publisher.publish(view, notification);
             }
         }

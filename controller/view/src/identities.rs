@@ -34,6 +34,7 @@ impl Identities {
             Some(new) => self.by_location.insert(place.clone(), new.clone()),
             None => self.by_location.remove(&*place),
         };
+
         let owners = |identity: &Option<Arc<Identity>>| identity.as_ref().map(|i| i.owners.clone()).unwrap_or_default();
         let had = owners(&before);
         let has = owners(&new);
@@ -43,6 +44,7 @@ impl Identities {
         for owner in has.iter().filter(|o| !had.iter().any(|b| b.uid == o.uid)) {
             self.dependents.insert(&owner.uid, place.clone());
         }
+
         let [was, is] = [&before, &new].map(|identity| identity.as_ref().map(|i| i.uid.as_str()).unwrap_or_default());
         if was != is {
             self.uids.remove(was, &place);
@@ -50,6 +52,7 @@ impl Identities {
                 self.uids.insert(is, place);
             }
         }
+
         before
     }
 

@@ -51,8 +51,8 @@ impl<V: Ord + Clone> Index<V> {
 
     pub fn insert(&mut self, by: &str, found: V) {
         // Entries with the same key share one string.
-        let kept = self.entries(by).next().map(|entry| entry.by.clone());
-        self.0.insert(Entry { by: kept.unwrap_or_else(|| by.into()), found });
+        let interned = self.entries(by).next().map(|entry| entry.by.clone());
+        self.0.insert(Entry { by: interned.unwrap_or_else(|| by.into()), found });
     }
 
     pub fn remove(&mut self, by: &str, found: &V) {

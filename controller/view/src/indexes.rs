@@ -55,6 +55,7 @@ impl Indexes {
         update_one(&mut self.pods_by_controller, key, was_and_is(controller));
         let alone = |pod: &Pod| controller(pod).is_none().then_some(key.namespace.as_str());
         update_one(&mut self.orphans, key, [before.and_then(alone), after.and_then(alone)]);
+
         if before.map(|pod| &pod.claims) != after.map(|pod| &pod.claims) {
             let claims = [before, after].map(|pod| {
                 let claims = pod.into_iter().flat_map(|pod| &pod.claims);
@@ -62,12 +63,15 @@ impl Indexes {
             });
             update(&mut self.pods_by_claim, key, claims);
         }
+
         let devices = [before, after].map(|pod| pod.map_or(&[][..], |pod| &pod.devices[..]));
         if devices[0] != devices[1] {
-            let claims = devices
-                .map(|all| all.iter().filter_map(|one| Some(by_name(&key.namespace, one.claim.as_ref()?))).collect());
+            let claims = devices.map(|all| {
+                all.iter().filter_map(|device| Some(by_name(&key.namespace, device.claim.as_ref()?))).collect()
+            });
             update(&mut self.pods_by_devices, key, claims);
         }
+
         let forgotten = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
         if before.map(|p| &p.labels) != after.map(|p| &p.labels) && !forgotten {
             let labels = [before, after].map(|pod| {

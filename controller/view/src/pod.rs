@@ -177,14 +177,17 @@ impl Status {
             return Some(Trouble::unschedulable(condition.message.as_deref()));
         }
 
-        let of = |one: &ContainerJson| Trouble::of_container(&one.name, one.restart_count, &one.state, &one.last_state);
+        let of = |container: &ContainerJson| {
+            Trouble::of_container(&container.name, container.restart_count, &container.state, &container.last_state)
+        };
         self.containers().filter_map(of).max_by_key(Trouble::rank)
     }
 
     fn has_completed(&self, policies: &str) -> bool {
-        let is_done = |one: &ContainerJson| {
-            let has_succeeded = one.state.terminated.as_ref().is_some_and(|exit| exit.exit_code == 0);
-            has_succeeded && compose::stays_exited(policies, &one.name, 0, one.restart_count.unsigned_abs().into())
+        let is_done = |container: &ContainerJson| {
+            let has_succeeded = container.state.terminated.as_ref().is_some_and(|exit| exit.exit_code == 0);
+            has_succeeded
+                && compose::stays_exited(policies, &container.name, 0, container.restart_count.unsigned_abs().into())
         };
         !self.container_statuses.is_empty() && self.container_statuses.iter().all(is_done)
     }
@@ -193,11 +196,16 @@ impl Status {
         if !is_terminal(&self.phase) {
             return None;
         }
-        let ended = || self.containers().filter_map(|one| Some((one, one.state.terminated.as_ref()?)));
+        let ended =
+            || self.containers().filter_map(|container| Some((container, container.state.terminated.as_ref()?)));
         Some(Box::new(Termination {
             at: ended().filter_map(|(_, how)| how.finished_at).max(),
-            exits: ended().map(|(one, how)| (one.name.clone(), how.exit_code)).collect(),
-            conditions: self.conditions.iter().map(|one| (one.kind.clone(), one.status.clone())).collect(),
+            exits: ended().map(|(container, exit)| (container.name.clone(), exit.exit_code)).collect(),
+            conditions: self
+                .conditions
+                .iter()
+                .map(|condition| (condition.kind.clone(), condition.status.clone()))
+                .collect(),
         }))
     }
 }
@@ -212,7 +220,10 @@ fn apply_pending_resize(spec: &mut PodSpec, status: &Status) {
     let infeasible =
         status.conditions.iter().any(|c| c.kind == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
-        let has = status.containers().find(|one| one.name == container.name).map(|one| &one.allocated_resources);
+        let has = status
+            .containers()
+            .find(|reported| reported.name == container.name)
+            .map(|reported| &reported.allocated_resources);
         let Some(requested) = container.resources.as_mut().and_then(|all| all.requests.as_mut()) else { continue };
         for (name, has) in has.into_iter().flatten() {
             let Some(requested) = requested.get_mut(name).filter(|requested| *requested != has) else { continue };
@@ -241,25 +252,28 @@ impl Row for Pod {
 
     fn new(json: PodJson, rest: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> Pod {
         let PodJson { mut spec, mut status, .. } = json;
-        let some = |text: Option<String>| text.filter(|text| !text.is_empty());
+        let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
         let is = |kind: &str, wanted: &str| status.conditions.iter().any(|c| c.kind == kind && c.status == wanted);
         let condition = |kind: &str| {
             status.conditions.iter().find(|condition| condition.kind == kind).map(|found| Condition {
                 holds: found.status == "True",
                 since: found.last_transition_time,
-                reason: some(found.reason.clone()).map(|reason| shared.strings.intern(reason)),
+                reason: non_empty(found.reason.clone()).map(|reason| shared.strings.intern(reason)),
             })
         };
+
         let ready = condition("Ready");
         let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
         let volumes = std::mem::take(&mut spec.volumes);
         let writes_host_path = spec.take_mounts().iter().any(|mount| mount.writes_host_path(&volumes));
         apply_pending_resize(&mut spec, &status);
+
         let spare_for = rest.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
         if spare_for.is_some() {
             // A spare may be gone in seconds, so it never preempts a running pod.
             spec.preemption_policy = Some("Never".into());
         }
+
         Pod {
             has_completed: rest
                 .annotations
@@ -277,13 +291,13 @@ impl Row for Pod {
             deleted: rest.deletion_timestamp.as_deref().and_then(skiff_types::meta::parse_time),
             deletion_grace_seconds: rest.deletion_grace_period_seconds,
             deletion_cost: rest.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
-            node: some(spec.node_name.take()).map(|node| shared.strings.intern(node)),
-            hostname: some(spec.hostname.take()).map(String::into_boxed_str),
+            node: non_empty(spec.node_name.take()).map(|node| shared.strings.intern(node)),
+            hostname: non_empty(spec.hostname.take()).map(String::into_boxed_str),
             spec: shared.specs.intern(spec),
-            ip: some(Some(std::mem::take(&mut status.pod_ip))).map(String::into_boxed_str),
-            second_ip: some(status.pod_ips.get(1).map(|second| second.ip.clone())).map(String::into_boxed_str),
-            restarts: status.container_statuses.iter().map(|one| one.restart_count).max().unwrap_or(0),
-            all_restarts: status.containers().map(|one| one.restart_count).fold(0, i32::saturating_add),
+            ip: non_empty(Some(std::mem::take(&mut status.pod_ip))).map(String::into_boxed_str),
+            second_ip: non_empty(status.pod_ips.get(1).map(|second| second.ip.clone())).map(String::into_boxed_str),
+            restarts: status.container_statuses.iter().map(|container| container.restart_count).max().unwrap_or(0),
+            all_restarts: status.containers().map(|container| container.restart_count).fold(0, i32::saturating_add),
             failures_before: FAILURES.iter().find_map(|name| rest.annotations.get(*name)?.parse().ok()).unwrap_or(0),
             end: status.end(),
             trouble: status.trouble().map(Box::new),

@@ -146,6 +146,8 @@ impl Hash for PodSpec {
             let resources = container.resources.iter().flat_map(|all| [&all.requests, &all.limits]).flatten().flatten();
             resources.for_each(|(name, amount)| (name, &amount.0).hash(state));
         }
-        self.tolerations.iter().for_each(|one| (&one.key, &one.effect, one.toleration_seconds).hash(state));
+        self.tolerations
+            .iter()
+            .for_each(|toleration| (&toleration.key, &toleration.effect, toleration.toleration_seconds).hash(state));
     }
 }

@@ -122,6 +122,7 @@ impl Row for Secret {
         let annotation = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
         let is_pair =
             text(json.data.certificate).contains("CERTIFICATE-----") && text(json.data.key).contains("KEY-----");
+
         let purpose = match json.kind.as_str() {
             "bootstrap.kubernetes.io/token" => Purpose::Join { expires: parse_time(&text(json.data.expiration)) },
             "kubernetes.io/service-account-token" => Purpose::Account(Box::new(Credential {

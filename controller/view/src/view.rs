@@ -117,7 +117,7 @@ tables! {
 }
 
 /// Kinds with few objects are cached in their upstream types.
-macro_rules! whole {
+macro_rules! full_object {
     ($($kind:ty),*) => {
         $(impl Row for $kind {
             type Json = $kind;
@@ -135,9 +135,9 @@ macro_rules! whole {
     };
 }
 
-whole!(Namespace, Node, Service, ClusterRole, ResourceQuota, PodDisruptionBudget);
-whole!(Deployment, StatefulSet, DaemonSet, ReplicationController, CronJob);
-whole!(PersistentVolume, PersistentVolumeClaim, StorageClass, Ingress, IngressClass);
+full_object!(Namespace, Node, Service, ClusterRole, ResourceQuota, PodDisruptionBudget);
+full_object!(Deployment, StatefulSet, DaemonSet, ReplicationController, CronJob);
+full_object!(PersistentVolume, PersistentVolumeClaim, StorageClass, Ingress, IngressClass);
 
 /// Stored bytes that are not a valid object, which the API server never writes. The object still has an identity, and
 /// its table retains the previous version.
@@ -179,14 +179,18 @@ impl View {
         let is = |group: &str, plural: &str| resource.group == group && resource.plural == plural;
         let pod = is("", "pods").then(|| self.pods.get(key).cloned()).flatten();
         let slice = is("discovery.k8s.io", "endpointslices").then(|| self.endpoint_slices.get(key).cloned()).flatten();
+
         let read = match (json, self.table(resource)) {
             (None, table) => {
-                table.into_iter().for_each(|table| table.remove(key));
+                if let Some(table) = table {
+                    table.remove(key);
+                }
                 None
             }
             (Some(json), Some(table)) => Some(table.put(&location, json, &shared)),
             (Some(json), None) => Some(Identity::read(&location, json, &shared).map(Arc::new)),
         };
+
         let mut unreadable = None;
         let after = read.map(|read| {
             read.unwrap_or_else(|error| {
@@ -196,12 +200,14 @@ impl View {
                 known.unwrap_or_else(|| Arc::new(Identity::unknown(&location)))
             })
         });
+
         let mut change = Change {
             gone: json.is_none(),
             before: self.identities.set(&location, after.clone()),
             after,
             ..Change::synthetic(resource.clone(), key.clone())
         };
+
         if is("", "pods") {
             let new = self.pods.get(key).cloned();
             change.nodes = [&pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
@@ -212,6 +218,7 @@ impl View {
             let labels = [&slice, &new].map(|slice| slice.as_ref().map(|slice| &*slice.labels));
             self.indexes.slice(&location.key, labels[0], labels[1]);
         }
+
         match unreadable {
             None => Ok(change),
             Some(error) => Err(Unreadable { change: Box::new(change), error }),
@@ -226,11 +233,14 @@ impl View {
     /// Drops objects of kinds that are no longer served, because their deletions would go unnoticed. They return if the
     /// kind does.
     pub fn set_kinds(&mut self, kinds: Arc<ServedKinds>) {
-        let is_served = |one: &Identity| kinds.stored(&one.resource.group, &one.resource.plural).is_some();
-        let left: Vec<_> = self.identities.all().filter(|one| !is_served(one)).cloned().collect();
-        for one in left {
-            self.table(&one.resource).into_iter().for_each(|table| table.remove(&one.key));
-            self.identities.set(&Location { resource: one.resource.clone(), key: one.key.clone() }, None);
+        let is_served =
+            |identity: &Identity| kinds.stored(&identity.resource.group, &identity.resource.plural).is_some();
+        let left: Vec<_> = self.identities.all().filter(|identity| !is_served(identity)).cloned().collect();
+        for identity in left {
+            if let Some(table) = self.table(&identity.resource) {
+                table.remove(&identity.key);
+            }
+            self.identities.set(&Location { resource: identity.resource.clone(), key: identity.key.clone() }, None);
         }
         self.kinds = kinds;
     }
