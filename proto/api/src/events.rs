@@ -69,10 +69,10 @@ pub(crate) const NEW_FIELDS: [&str; 10] = [
 
 /// A stored event can be selected by the field names of either form.
 pub(crate) fn stored_fields() -> Vec<&'static str> {
-    let mut both = [&CORE_FIELDS[..], &NEW_FIELDS].concat();
-    both.sort_unstable();
-    both.dedup();
-    both
+    let mut all_fields = [&CORE_FIELDS[..], &NEW_FIELDS].concat();
+    all_fields.sort_unstable();
+    all_fields.dedup();
+    all_fields
 }
 
 /// The value of a selectable field, by its name in either form.
@@ -119,9 +119,9 @@ pub(crate) fn columns() -> Vec<Column> {
 
 pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
     // The event may be stored in either form.
-    let either = |a: &[&str], b: &[&str]| {
-        let found = meta::str_at(obj, a);
-        if found.is_empty() { meta::str_at(obj, b) } else { found }.to_string()
+    let either = |preferred: &[&str], fallback: &[&str]| {
+        let found = meta::str_at(obj, preferred);
+        if found.is_empty() { meta::str_at(obj, fallback) } else { found }.to_string()
     };
     let age_at = |path: &[&str]| since(obj, path, now);
     let first_age = |old: &str, new: &str| {
@@ -140,11 +140,11 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
     }
 
     let reference = if obj.get("regarding").is_some() { "regarding" } else { "involvedObject" };
-    let of = |key: &str| meta::str_at(obj, &[reference, key]);
-    let target = if of("name").is_empty() {
-        of("kind").to_lowercase()
+    let reference_field = |key: &str| meta::str_at(obj, &[reference, key]);
+    let target = if reference_field("name").is_empty() {
+        reference_field("kind").to_lowercase()
     } else {
-        format!("{}/{}", of("kind").to_lowercase(), of("name"))
+        format!("{}/{}", reference_field("kind").to_lowercase(), reference_field("name"))
     };
 
     let component = either(&["source", "component"], &["deprecatedSource", "component"]);
@@ -159,7 +159,7 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
         text(obj, &["type"]),
         text(obj, &["reason"]),
         target.into(),
-        of("fieldPath").into(),
+        reference_field("fieldPath").into(),
         source.into(),
         either(&["message"], &["note"]).trim().into(),
         first_seen.into(),

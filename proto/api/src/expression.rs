@@ -119,10 +119,11 @@ impl Expression {
 
     /// Whether the expression references this claim by name.
     pub fn uses_claim(&self, claim: &str) -> bool {
-        let word = |rest: &str| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        let ends_word =
+            |rest: &str| !rest.starts_with(|character: char| character.is_ascii_alphanumeric() || character == '_');
         ["claims.", "claims.?"].iter().any(|before| {
             let name = format!("{before}{claim}");
-            self.text.match_indices(&name).any(|(at, _)| word(&self.text[at + name.len()..]))
+            self.text.match_indices(&name).any(|(at, _)| ends_word(&self.text[at + name.len()..]))
         })
     }
 }

@@ -90,8 +90,8 @@ impl FieldError {
     }
     /// A CEL rule violation. Scalar values are shown, but objects and lists are not.
     pub(crate) fn from_rule(kind: FieldErrorKind, field: String, value: &Value, detail: String) -> Self {
-        let hidden = value.is_object() || value.is_array();
-        FieldError { hidden, ..Self::new(kind, field, value.clone(), detail) }
+        let is_hidden = value.is_object() || value.is_array();
+        FieldError { hidden: is_hidden, ..Self::new(kind, field, value.clone(), detail) }
     }
     /// An invalid value that is too large, or not useful, to show.
     pub fn invalid_without_value(field: impl Into<String>, detail: impl Into<String>) -> Self {
@@ -99,7 +99,7 @@ impl FieldError {
     }
     /// `supported` is shown in the order given; upstream sorts the sets it takes them from.
     pub fn not_supported(field: impl Into<String>, value: impl Into<Value>, supported: &[&str]) -> Self {
-        let list: Vec<String> = supported.iter().map(|s| format!("\"{s}\"")).collect();
+        let list: Vec<String> = supported.iter().map(|value| format!("\"{value}\"")).collect();
         let detail = if list.is_empty() { String::new() } else { format!("supported values: {}", list.join(", ")) };
         Self::new(FieldErrorKind::NotSupported, field, value.into(), detail)
     }

@@ -60,29 +60,29 @@ impl FieldSelector {
 
     /// The value that `field` must equal, if any.
     pub fn required(&self, field: &str) -> Option<&str> {
-        self.terms.iter().find(|t| t.field == field && !t.negated).map(|t| t.value.as_str())
+        self.terms.iter().find(|term| term.field == field && !term.negated).map(|term| term.value.as_str())
     }
 
     pub fn matches(&self, kind: &Kind, obj: &Value) -> bool {
-        self.terms.iter().all(|t| (field_of(kind, obj, &t.field) == t.value) != t.negated)
+        self.terms.iter().all(|term| (field_of(kind, obj, &term.field) == term.value) != term.negated)
     }
 }
 
 /// Splits at unescaped commas.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
-    let mut escaped = false;
-    for c in text.chars() {
-        if c == ',' && !escaped {
+    let mut is_escaped = false;
+    for character in text.chars() {
+        if character == ',' && !is_escaped {
             parts.push(String::new());
             continue;
         }
-        escaped = c == '\\' && !escaped;
+        is_escaped = character == '\\' && !is_escaped;
         if let Some(last) = parts.last_mut() {
-            last.push(c);
+            last.push(character);
         }
     }
-    parts.retain(|p| !p.is_empty());
+    parts.retain(|part| !part.is_empty());
     parts
 }
 
@@ -103,15 +103,17 @@ fn term(part: &str) -> Option<(&str, &str, bool)> {
 fn unescape(value: &str) -> Result<String, String> {
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars();
-    while let Some(c) = chars.next() {
-        match c {
+    while let Some(character) = chars.next() {
+        match character {
             '\\' => match chars.next() {
-                Some(c @ ('\\' | ',' | '=')) => out.push(c),
-                Some(c) => return Err(format!("invalid field selector: invalid escape sequence: \\{c}")),
+                Some(character @ ('\\' | ',' | '=')) => out.push(character),
+                Some(character) => {
+                    return Err(format!("invalid field selector: invalid escape sequence: \\{character}"));
+                }
                 None => return Err("invalid field selector: invalid escape sequence: \\".into()),
             },
             ',' | '=' => return Err(format!("invalid field selector: unescaped character in value: {value}")),
-            c => out.push(c),
+            character => out.push(character),
         }
     }
     Ok(out)
@@ -122,7 +124,7 @@ fn check(kind: &Kind, field: &str) -> Result<(), Status> {
         return Ok(());
     }
     match kind.rules.selectable() {
-        Some(own) if own.contains(&field) => Ok(()),
+        Some(supported) if supported.contains(&field) => Ok(()),
         Some(_) => Err(Status::bad_request(format!("field label not supported: {field}"))),
         None if field == "metadata.namespace" => Ok(()),
         None => {
@@ -148,7 +150,7 @@ pub fn field_of(kind: &Kind, obj: &Value, field: &str) -> String {
     match field {
         "metadata.name" => meta::name(obj).to_string(),
         "metadata.namespace" => meta::namespace(obj).to_string(),
-        own => kind.rules.field(obj, own),
+        kind_field => kind.rules.field(obj, kind_field),
     }
 }
 

@@ -25,7 +25,7 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
     let mut wanted: Vec<&TypeDef> = Vec::new();
     let mut of_subresources: Vec<Arc<Kind>> = Vec::new();
 
-    for kind in registry.served().iter().filter(|k| k.api_version() == group_version) {
+    for kind in registry.served().iter().filter(|kind| kind.api_version() == group_version) {
         match &kind.schema {
             registry::Schema::Document(document) => {
                 schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema(), dialect));
@@ -47,13 +47,15 @@ pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> V
         }
     }
     wanted.extend(of_subresources.iter().filter_map(|kind| built_in(kind)));
-    wanted.extend(["meta.v1.DeleteOptions", "meta.v1.Status"].iter().filter_map(|n| Schema::by_name(n)));
+    wanted.extend(["meta.v1.DeleteOptions", "meta.v1.Status"].iter().filter_map(|name| Schema::by_name(name)));
 
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     while let Some(def) = wanted.pop() {
         if seen.insert(&def.name) {
             schemas.insert(schema::full_name(&def.name), publisher.of_type(def));
-            def.fields.iter().for_each(|f| references(&f.shape, &mut wanted));
+            for field in &def.fields {
+                references(&field.shape, &mut wanted);
+            }
         }
     }
     for (name, schema) in scalar_schemas() {
@@ -120,8 +122,8 @@ struct Publisher<'a> {
 
 impl Publisher<'_> {
     fn of_type(&self, def: &TypeDef) -> Value {
-        let is_its = |k: &&Arc<Kind>| built_in(k).is_some_and(|own| std::ptr::eq(own, def));
-        match self.registry.served().iter().find(is_its) {
+        let has_schema = |kind: &&Arc<Kind>| built_in(kind).is_some_and(|schema| std::ptr::eq(schema, def));
+        match self.registry.served().iter().find(has_schema) {
             Some(kind) => self.of_kind(kind, def),
             None => type_schema(def, &self.descriptions),
         }
@@ -190,7 +192,7 @@ fn list_shape_schema(list: &ListShape) -> Value {
         ListOwnership::Set => out["x-kubernetes-list-type"] = "set".into(),
         ListOwnership::Map(keys) => {
             out["x-kubernetes-list-type"] = "map".into();
-            out["x-kubernetes-list-map-keys"] = keys.iter().map(|k| Value::from(k.as_ref())).collect();
+            out["x-kubernetes-list-map-keys"] = keys.iter().map(|key| Value::from(key.as_ref())).collect();
         }
     }
     match &list.merge {
@@ -210,14 +212,14 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
     // validates in a List.
     if def.name.ends_with("JSONSchemaProps") {
         let places = ["", "/items", "/additionalProperties"];
-        let any = places.into_iter().find(|at| schema.pointer(at) == Some(&shape_schema(&Shape::Any)));
-        if let Some(any) = any.and_then(|at| schema.pointer_mut(at)) {
-            *any = json!({});
+        let untyped_pointer = places.into_iter().find(|at| schema.pointer(at) == Some(&shape_schema(&Shape::Any)));
+        if let Some(untyped) = untyped_pointer.and_then(|at| schema.pointer_mut(at)) {
+            *untyped = json!({});
         }
     }
     if let Some(values) = ENUMS.get(format!("{}.{}", def.name, field.name).as_str()) {
-        let of = if schema.get("items").is_some() { &mut schema["items"] } else { &mut schema };
-        of["enum"] = values.split(' ').map(Value::from).collect();
+        let element = if schema.get("items").is_some() { &mut schema["items"] } else { &mut schema };
+        element["enum"] = values.split(' ').map(Value::from).collect();
     }
 
     let description = descriptions.get(format!("{}.{}", def.name, field.name).as_str()).copied().unwrap_or_default();
@@ -257,7 +259,8 @@ fn type_schema(def: &TypeDef, descriptions: &HashMap<&str, &str>) -> Value {
     for field in &def.fields {
         properties.insert(field.name.to_string(), field_schema(def, field, descriptions));
     }
-    let required: Vec<Value> = def.fields.iter().filter(|f| f.required).map(|f| f.name.as_ref().into()).collect();
+    let required: Vec<Value> =
+        def.fields.iter().filter(|field| field.required).map(|field| field.name.as_ref().into()).collect();
 
     let mut out = json!({"type": "object"});
     if let Some(text) = descriptions.get(def.name.as_ref()) {
@@ -284,8 +287,11 @@ fn type_schema(def: &TypeDef, descriptions: &HashMap<&str, &str>) -> Value {
 /// Converts `type localhostProfile=LocalhostProfile` to its published form.
 fn union_schema(text: &str) -> Value {
     let (discriminator, fields) = text.split_once(' ').unwrap_or((text, ""));
-    let fields: Map =
-        fields.split(' ').filter_map(|pair| pair.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect();
+    let fields: Map = fields
+        .split(' ')
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(key, value)| (key.into(), value.into()))
+        .collect();
     let mut union = json!({"fields-to-discriminateBy": fields});
     if discriminator != "-" {
         union["discriminator"] = discriminator.into();
@@ -352,7 +358,7 @@ static UNIONS: LazyLock<HashMap<&str, &str>> =
     LazyLock::new(|| by_name(include_str!("../schema/unions.txt")).collect());
 
 fn by_name(text: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
-    text.lines().filter(|l| !l.starts_with('#')).filter_map(|l| l.split_once(": "))
+    text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(": "))
 }
 
 #[cfg(test)]

@@ -53,8 +53,8 @@ pub struct Details {
     pub retry_after_seconds: u32,
 }
 
-fn is_zero(n: &u32) -> bool {
-    *n == 0
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl std::fmt::Display for Status {
@@ -66,7 +66,7 @@ impl std::fmt::Display for Status {
 impl std::error::Error for Status {}
 
 /// `pods` or `deployments.apps`.
-fn qualified(group: &str, resource: &str) -> String {
+fn qualified_name(group: &str, resource: &str) -> String {
     if group.is_empty() { resource.to_string() } else { format!("{resource}.{group}") }
 }
 
@@ -133,7 +133,7 @@ impl Status {
     }
 
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
-        let message = format!("{} \"{name}\" not found", qualified(group, resource));
+        let message = format!("{} \"{name}\" not found", qualified_name(group, resource));
         Status::failure(404, "NotFound", message).about(group, resource, name)
     }
 
@@ -144,13 +144,14 @@ impl Status {
     }
 
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
-        let message = format!("{} \"{name}\" already exists", qualified(group, resource));
+        let message = format!("{} \"{name}\" already exists", qualified_name(group, resource));
         Status::failure(409, "AlreadyExists", message).about(group, resource, name)
     }
 
     /// `detail` describes the conflict, for example [`Status::MODIFIED`].
     pub fn conflict(group: &str, resource: &str, name: &str, detail: &str) -> Self {
-        let message = format!("Operation cannot be fulfilled on {} \"{name}\": {detail}", qualified(group, resource));
+        let message =
+            format!("Operation cannot be fulfilled on {} \"{name}\": {detail}", qualified_name(group, resource));
         Status::failure(409, "Conflict", message).about(group, resource, name)
     }
 
@@ -161,12 +162,12 @@ impl Status {
     /// Validation failed. `errs` are in rule order, and duplicate messages are reported once.
     pub fn invalid(group: &str, kind: &str, name: &str, errs: &[FieldError]) -> Self {
         let (errs, omitted) = errs.split_at(errs.len().min(CAUSES_MAX));
-        let more = (!omitted.is_empty()).then(|| format!("and {} more", omitted.len()));
+        let omission = (!omitted.is_empty()).then(|| format!("and {} more", omitted.len()));
         let causes = errs.iter().map(FieldError::cause).collect();
-        let what = qualified(group, kind);
-        let message = match aggregate(errs.iter().map(|e| e.to_string()).chain(more)) {
-            Some(all) => format!("{what} \"{name}\" is invalid: {all}"),
-            None => format!("{what} \"{name}\" is invalid"),
+        let subject = qualified_name(group, kind);
+        let message = match aggregate(errs.iter().map(|error| error.to_string()).chain(omission)) {
+            Some(causes) => format!("{subject} \"{name}\" is invalid: {causes}"),
+            None => format!("{subject} \"{name}\" is invalid"),
         };
         Status::failure(422, "Invalid", message).with_details(Details {
             name: name.into(),
@@ -185,8 +186,8 @@ impl Status {
     pub fn forbidden(group: &str, resource: &str, name: &str, detail: &str) -> Self {
         let message = match (resource.is_empty(), name.is_empty()) {
             (true, _) => format!("forbidden: {detail}"),
-            (false, true) => format!("{} is forbidden: {detail}", qualified(group, resource)),
-            (false, false) => format!("{} \"{name}\" is forbidden: {detail}", qualified(group, resource)),
+            (false, true) => format!("{} is forbidden: {detail}", qualified_name(group, resource)),
+            (false, false) => format!("{} \"{name}\" is forbidden: {detail}", qualified_name(group, resource)),
         };
         Status::failure(403, "Forbidden", message).about(group, resource, name)
     }
@@ -241,7 +242,7 @@ impl Status {
     pub fn server_timeout(group: &str, resource: &str, verb: &str, retry_after_seconds: u32) -> Self {
         let message = format!(
             "The {verb} operation against {} could not be completed at this time, please try again.",
-            qualified(group, resource)
+            qualified_name(group, resource)
         );
         Status::failure(500, "ServerTimeout", message).with_details(Details {
             group: group.into(),
@@ -270,10 +271,10 @@ impl Status {
 /// Joins messages like upstream's aggregate errors: deduplicated, and in brackets if there are several.
 pub fn aggregate(messages: impl Iterator<Item = String>) -> Option<String> {
     let mut seen = HashSet::new();
-    let mut once: Vec<String> = messages.filter(|message| seen.insert(message.clone())).collect();
-    match once.len() {
-        0 | 1 => once.pop(),
-        _ => Some(format!("[{}]", once.join(", "))),
+    let mut unique: Vec<String> = messages.filter(|message| seen.insert(message.clone())).collect();
+    match unique.len() {
+        0 | 1 => unique.pop(),
+        _ => Some(format!("[{}]", unique.join(", "))),
     }
 }
 

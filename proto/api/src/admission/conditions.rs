@@ -117,7 +117,7 @@ impl Conditions {
 
         admission_scope.0.reset_budget(UNITS);
         match crate::status::aggregate(failures.into_iter()) {
-            Some(all) => MatchOutcome::Error(all),
+            Some(message) => MatchOutcome::Error(message),
             None => MatchOutcome::Matches,
         }
     }

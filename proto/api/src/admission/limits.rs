@@ -160,11 +160,11 @@ impl Bounds<'_> {
     fn ratio(&self, item: &Value, found: &mut Vec<String>) {
         for (name, most) in amounts(item, "maxLimitRequestRatio") {
             let head = format!("{name} max limit to request ratio per {} is {most}", self.kind);
-            let Some(request) = self.requests.get(&name).filter(|r| !r.is_zero()) else {
+            let Some(request) = self.requests.get(&name).filter(|request| !request.is_zero()) else {
                 found.push(format!("{head}, but no request is specified or request is 0"));
                 continue;
             };
-            let Some(limit) = self.limits.get(&name).filter(|l| !l.is_zero()) else {
+            let Some(limit) = self.limits.get(&name).filter(|limit| !limit.is_zero()) else {
                 found.push(format!("{head}, but no limit is specified or limit is 0"));
                 continue;
             };

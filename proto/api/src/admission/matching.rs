@@ -52,13 +52,14 @@ pub fn matching_kind(
     if match_policy == "Exact" || rules.is_empty() {
         return None;
     }
-    let same = |kind: &&Arc<Kind>| kind.store_resource() == attributes.kind.store_resource() && is_covered(kind);
-    kinds.served().iter().find(same).cloned()
+    let is_equivalent =
+        |kind: &&Arc<Kind>| kind.store_resource() == attributes.kind.store_resource() && is_covered(kind);
+    kinds.served().iter().find(is_equivalent).cloned()
 }
 
 /// Whether a rule matches the request, treated as a request for `kind`.
 fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bool {
-    let has =
+    let lists =
         |list: &str, wanted: &str| meta::list_at(rule, &[list]).iter().any(|entry| entry == "*" || entry == wanted);
     let names = meta::list_at(rule, &["resourceNames"]);
     let is_in_scope = match meta::str_at(rule, &["scope"]) {
@@ -73,9 +74,9 @@ fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bo
     };
 
     is_in_scope
-        && has("operations", attributes.operation)
-        && has("apiGroups", &kind.group)
-        && has("apiVersions", &kind.version)
+        && lists("operations", attributes.operation)
+        && lists("apiGroups", &kind.group)
+        && lists("apiVersions", &kind.version)
         && resources.into_iter().any(is_resource)
         && (names.is_empty() || names.iter().any(|name| name == attributes.name))
 }

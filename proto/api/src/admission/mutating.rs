@@ -61,7 +61,7 @@ impl MutatingPolicy {
 
         let mut first_error = None;
         for mutation in &self.mutations {
-            let changed = mutation.changed(scope, kind, object).and_then(|mut changed| {
+            let changed = mutation.mutated_object(scope, kind, object).and_then(|mut changed| {
                 complete(&mut changed)?;
                 Ok(changed)
             });
@@ -81,7 +81,7 @@ impl MutatingPolicy {
 }
 
 impl Mutation {
-    fn changed(&self, scope: &AdmissionScope<'_>, kind: &Kind, object: &Value) -> Result<Value, String> {
+    fn mutated_object(&self, scope: &AdmissionScope<'_>, kind: &Kind, object: &Value) -> Result<Value, String> {
         let program = self.program.as_ref().map_err(|reason| format!("compilation failed: {reason}"))?;
         let result = program.evaluate(&scope.0, |value| {
             let names = value.get_type().name().to_string();
@@ -92,7 +92,7 @@ impl Mutation {
             return Err(format!("type mismatch: {reason}"));
         }
         if self.is_patch {
-            return patched(object, result);
+            return apply_patch(object, result);
         }
         if name != "Object" {
             return Err(format!("must evaluate to Object but got {name}"));
@@ -116,7 +116,7 @@ fn mismatches(value: &dyn crate::cel::Val) -> Vec<String> {
     found
 }
 
-fn patched(object: &Value, steps: Value) -> Result<Value, String> {
+fn apply_patch(object: &Value, steps: Value) -> Result<Value, String> {
     let Value::Array(steps) = steps else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".into());
     };
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn json_patch_is_atomic() {
         let object = json!({"data": {"a": "1"}});
-        let check = |steps: Value, expect: Result<Value, &str>| match (patched(&object, steps.clone()), expect) {
+        let check = |steps: Value, expect: Result<Value, &str>| match (apply_patch(&object, steps.clone()), expect) {
             (Ok(found), Ok(expect)) => assert_eq!(found, expect, "{steps}"),
             (Err(found), Err(expect)) => assert!(found.contains(expect), "{steps}: {found}"),
             (found, _) => panic!("{steps}: {found:?}"),

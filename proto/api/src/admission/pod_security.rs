@@ -61,7 +61,7 @@ impl SecurityPolicy {
 
     /// The pinned minor release, or `u32::MAX` for `latest`.
     fn minor(&self) -> u32 {
-        self.version.strip_prefix("v1.").and_then(|m| m.parse().ok()).unwrap_or(u32::MAX)
+        self.version.strip_prefix("v1.").and_then(|minor| minor.parse().ok()).unwrap_or(u32::MAX)
     }
 
     /// The violations in a pod's or template's metadata and spec.
@@ -71,22 +71,22 @@ impl SecurityPolicy {
         }
 
         let pod = Pod { object: pod, spec: pod.get("spec").unwrap_or(&Value::Null), minor: self.minor() };
-        let restricted = self.level == Level::Restricted;
+        let is_restricted = self.level == Level::Restricted;
 
         let mut checks: Vec<fn(&Pod) -> Option<Violation>> = vec![app_armor];
-        if !restricted {
+        if !is_restricted {
             checks.push(baseline_capabilities);
         }
         checks.push(host_namespaces);
-        if !restricted {
+        if !is_restricted {
             checks.push(host_path);
         }
         checks.extend([host_ports as fn(&Pod) -> _, probe_hosts, privileged, proc_mount, se_linux]);
-        if !restricted {
+        if !is_restricted {
             checks.push(baseline_seccomp);
         }
         checks.extend([sysctls as fn(&Pod) -> _, host_process]);
-        if restricted {
+        if is_restricted {
             checks.extend([
                 privilege_escalation as fn(&Pod) -> _,
                 restricted_capabilities,
@@ -102,9 +102,9 @@ impl SecurityPolicy {
 
     /// The violations as one text: `violates PodSecurity "restricted:latest": reason (detail), ...`.
     pub fn describe(&self, violations: &[Violation]) -> String {
-        let parts = violations.iter().map(|v| match v.detail.as_str() {
-            "" => v.reason.clone(),
-            detail => format!("{} ({detail})", v.reason),
+        let parts = violations.iter().map(|violation| match violation.detail.as_str() {
+            "" => violation.reason.clone(),
+            detail => format!("{} ({detail})", violation.reason),
         });
         format!("PodSecurity \"{self}\": {}", parts.collect::<Vec<_>>().join(", "))
     }
@@ -119,11 +119,16 @@ struct Pod<'a> {
 impl Pod<'_> {
     /// All containers, in reporting order.
     fn containers(&self) -> impl Iterator<Item = &Value> {
-        ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|l| meta::list_at(self.spec, &[l]))
+        ["initContainers", "containers", "ephemeralContainers"]
+            .into_iter()
+            .flat_map(|list| meta::list_at(self.spec, &[list]))
     }
 
     fn names_where(&self, bad: impl Fn(&Value) -> bool) -> Vec<String> {
-        self.containers().filter(|c| bad(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect()
+        self.containers()
+            .filter(|container| bad(container))
+            .map(|container| meta::str_at(container, &["name"]).to_string())
+            .collect()
     }
 
     fn is_windows(&self) -> bool {
@@ -139,29 +144,29 @@ fn plural<'a>(singular: &'a str, many: &'a str, count: usize) -> &'a str {
     if count == 1 { singular } else { many }
 }
 
-fn quoted(names: &[String]) -> String {
-    names.iter().map(|n| format!("\"{n}\"")).collect::<Vec<_>>().join(", ")
+fn quote_names(names: &[String]) -> String {
+    names.iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ")
 }
 
 /// `container "a"`, `containers "a", "b"`
 fn containers(names: &[String]) -> String {
-    format!("{} {}", plural("container", "containers", names.len()), quoted(names))
+    format!("{} {}", plural("container", "containers", names.len()), quote_names(names))
 }
 
 /// Formats the offenders: `pod and container "a"`.
 fn setters(pod: bool, names: &[String]) -> String {
-    let mut all = Vec::new();
+    let mut violations = Vec::new();
     if pod {
-        all.push("pod".to_string());
+        violations.push("pod".to_string());
     }
     if !names.is_empty() {
-        all.push(containers(names));
+        violations.push(containers(names));
     }
-    all.join(" and ")
+    violations.join(" and ")
 }
 
 fn note(list: &mut Vec<String>, value: &str) {
-    if !list.iter().any(|v| v == value) {
+    if !list.iter().any(|listed| listed == value) {
         list.push(value.to_string());
         list.sort();
     }
@@ -171,19 +176,26 @@ fn app_armor(pod: &Pod) -> Option<Violation> {
     let mut values = Vec::new();
     let mut is_forbidden = |holder: &Value| {
         let kind = meta::str_at(holder, &["securityContext", "appArmorProfile", "type"]);
-        let forbidden = !matches!(kind, "" | "RuntimeDefault" | "Localhost");
-        if forbidden {
+        let is_forbidden_type = !matches!(kind, "" | "RuntimeDefault" | "Localhost");
+        if is_forbidden_type {
             note(&mut values, kind);
         }
-        forbidden
+        is_forbidden_type
     };
-    let of_pod = is_forbidden(pod.spec);
-    let names: Vec<String> =
-        pod.containers().filter(|c| is_forbidden(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
+    let is_pod_forbidden = is_forbidden(pod.spec);
+    let names: Vec<String> = pod
+        .containers()
+        .filter(|container| is_forbidden(container))
+        .map(|container| meta::str_at(container, &["name"]).to_string())
+        .collect();
 
     let mut details = Vec::new();
-    if of_pod || !names.is_empty() {
-        details.push(format!("{} must not set AppArmor profile type to {}", setters(of_pod, &names), quoted(&values)));
+    if is_pod_forbidden || !names.is_empty() {
+        details.push(format!(
+            "{} must not set AppArmor profile type to {}",
+            setters(is_pod_forbidden, &names),
+            quote_names(&values)
+        ));
     }
 
     let mut annotations: Vec<String> = meta::annotations(pod.object)
@@ -210,14 +222,14 @@ fn app_armor(pod: &Pod) -> Option<Violation> {
     violation(plural("forbidden AppArmor profile", "forbidden AppArmor profiles", count), details.join(", "))
 }
 
-fn added(container: &Value) -> impl Iterator<Item = &str> {
+fn added_capabilities(container: &Value) -> impl Iterator<Item = &str> {
     meta::list_at(container, &["securityContext", "capabilities", "add"]).iter().filter_map(Value::as_str)
 }
 
 fn capabilities_beyond(pod: &Pod, allowed: &[&str]) -> (Vec<String>, Vec<String>) {
-    let names = pod.names_where(|c| added(c).any(|cap| !allowed.contains(&cap)));
+    let names = pod.names_where(|container| added_capabilities(container).any(|cap| !allowed.contains(&cap)));
     let mut caps = Vec::new();
-    for cap in pod.containers().flat_map(added).filter(|cap| !allowed.contains(cap)) {
+    for cap in pod.containers().flat_map(added_capabilities).filter(|cap| !allowed.contains(cap)) {
         note(&mut caps, cap);
     }
     (names, caps)
@@ -246,7 +258,7 @@ fn baseline_capabilities(pod: &Pod) -> Option<Violation> {
     }
 
     let detail =
-        format!("{} must not include {} in securityContext.capabilities.add", containers(&names), quoted(&caps));
+        format!("{} must not include {} in securityContext.capabilities.add", containers(&names), quote_names(&caps));
     violation("non-default capabilities", detail)
 }
 
@@ -257,20 +269,20 @@ fn host_namespaces(pod: &Pod) -> Option<Violation> {
 }
 
 fn host_path(pod: &Pod) -> Option<Violation> {
-    let volumes = meta::list_at(pod.spec, &["volumes"]).iter().filter(|v| v.get("hostPath").is_some());
-    let names: Vec<String> = volumes.map(|v| meta::str_at(v, &["name"]).to_string()).collect();
+    let volumes = meta::list_at(pod.spec, &["volumes"]).iter().filter(|volume| volume.get("hostPath").is_some());
+    let names: Vec<String> = volumes.map(|volume| meta::str_at(volume, &["name"]).to_string()).collect();
     if names.is_empty() {
         return None;
     }
-    violation("hostPath volumes", format!("{} {}", plural("volume", "volumes", names.len()), quoted(&names)))
+    violation("hostPath volumes", format!("{} {}", plural("volume", "volumes", names.len()), quote_names(&names)))
 }
 
 fn host_ports(pod: &Pod) -> Option<Violation> {
-    let ports_of = |c: &Value| -> Vec<i64> {
-        let ports = meta::list_at(c, &["ports"]).iter().filter_map(|p| meta::i64_at(p, &["hostPort"]));
-        ports.filter(|p| *p != 0).collect()
+    let ports_of = |container: &Value| -> Vec<i64> {
+        let ports = meta::list_at(container, &["ports"]).iter().filter_map(|port| meta::i64_at(port, &["hostPort"]));
+        ports.filter(|port| *port != 0).collect()
     };
-    let names = pod.names_where(|c| !ports_of(c).is_empty());
+    let names = pod.names_where(|container| !ports_of(container).is_empty());
     let mut ports: Vec<i64> = pod.containers().flat_map(ports_of).collect();
     ports.sort_unstable();
     ports.dedup();
@@ -294,25 +306,27 @@ fn probe_hosts(pod: &Pod) -> Option<Violation> {
         return None;
     }
 
-    let hosts_of = |c: &Value| -> Vec<String> {
+    let hosts_of = |container: &Value| -> Vec<String> {
         let mut found = Vec::new();
         for place in ["livenessProbe", "readinessProbe", "startupProbe"] {
-            for how in ["httpGet", "tcpSocket"] {
-                found.push(meta::str_at(c, &[place, how, "host"]).to_string());
+            for handler in ["httpGet", "tcpSocket"] {
+                found.push(meta::str_at(container, &[place, handler, "host"]).to_string());
             }
         }
         for place in ["postStart", "preStop"] {
-            for how in ["httpGet", "tcpSocket"] {
-                found.push(meta::str_at(c, &["lifecycle", place, how, "host"]).to_string());
+            for handler in ["httpGet", "tcpSocket"] {
+                found.push(meta::str_at(container, &["lifecycle", place, handler, "host"]).to_string());
             }
         }
         found.retain(|host| !host.is_empty());
         found
     };
 
-    let names = pod.names_where(|c| !hosts_of(c).is_empty());
+    let names = pod.names_where(|container| !hosts_of(container).is_empty());
     let mut hosts = Vec::new();
-    pod.containers().flat_map(hosts_of).for_each(|host| note(&mut hosts, &host));
+    for host in pod.containers().flat_map(hosts_of) {
+        note(&mut hosts, &host);
+    }
     if names.is_empty() {
         return None;
     }
@@ -322,13 +336,13 @@ fn probe_hosts(pod: &Pod) -> Option<Violation> {
         containers(&names),
         plural("uses", "use", names.len()),
         plural("host", "hosts", hosts.len()),
-        quoted(&hosts)
+        quote_names(&hosts)
     );
     violation("probe or lifecycle host", detail)
 }
 
 fn privileged(pod: &Pod) -> Option<Violation> {
-    let names = pod.names_where(|c| meta::bool_at(c, &["securityContext", "privileged"]));
+    let names = pod.names_where(|container| meta::bool_at(container, &["securityContext", "privileged"]));
     if names.is_empty() {
         return None;
     }
@@ -336,15 +350,17 @@ fn privileged(pod: &Pod) -> Option<Violation> {
 }
 
 fn proc_mount(pod: &Pod) -> Option<Violation> {
-    let of = |c: &Value| meta::str_at(c, &["securityContext", "procMount"]).to_string();
-    let bad = |kind: &str| !matches!(kind, "" | "Default");
-    let names = pod.names_where(|c| bad(&of(c)));
+    let proc_mount_of = |container: &Value| meta::str_at(container, &["securityContext", "procMount"]).to_string();
+    let is_forbidden = |kind: &str| !matches!(kind, "" | "Default");
+    let names = pod.names_where(|container| is_forbidden(&proc_mount_of(container)));
     if names.is_empty() {
         return None;
     }
     let mut kinds = Vec::new();
-    pod.containers().map(of).filter(|k| bad(k)).for_each(|k| note(&mut kinds, &k));
-    let detail = format!("{} must not set securityContext.procMount to {}", containers(&names), quoted(&kinds));
+    for kind in pod.containers().map(proc_mount_of).filter(|kind| is_forbidden(kind)) {
+        note(&mut kinds, &kind);
+    }
+    let detail = format!("{} must not set securityContext.procMount to {}", containers(&names), quote_names(&kinds));
     violation("procMount", detail)
 }
 
@@ -364,16 +380,19 @@ fn se_linux(pod: &Pod) -> Option<Violation> {
         has_forbidden_type || !option("user").is_empty() || !option("role").is_empty()
     };
 
-    let of_pod = is_forbidden(pod.spec);
-    let names: Vec<String> =
-        pod.containers().filter(|c| is_forbidden(c)).map(|c| meta::str_at(c, &["name"]).to_string()).collect();
-    if !of_pod && names.is_empty() {
+    let is_pod_forbidden = is_forbidden(pod.spec);
+    let names: Vec<String> = pod
+        .containers()
+        .filter(|container| is_forbidden(container))
+        .map(|container| meta::str_at(container, &["name"]).to_string())
+        .collect();
+    if !is_pod_forbidden && names.is_empty() {
         return None;
     }
 
     let mut parts = Vec::new();
     if !types.is_empty() {
-        parts.push(format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
+        parts.push(format!("{} {}", plural("type", "types", types.len()), quote_names(&types)));
     }
     if sets_user {
         parts.push("user may not be set".into());
@@ -382,9 +401,12 @@ fn se_linux(pod: &Pod) -> Option<Violation> {
         parts.push("role may not be set".into());
     }
 
-    let verb = if of_pod as usize + names.len() == 1 { "sets" } else { "set" };
-    let detail =
-        format!("{} {verb} forbidden securityContext.seLinuxOptions: {}", setters(of_pod, &names), parts.join("; "));
+    let verb = if is_pod_forbidden as usize + names.len() == 1 { "sets" } else { "set" };
+    let detail = format!(
+        "{} {verb} forbidden securityContext.seLinuxOptions: {}",
+        setters(is_pod_forbidden, &names),
+        parts.join("; ")
+    );
     violation("seLinuxOptions", detail)
 }
 
@@ -398,17 +420,17 @@ fn is_forbidden_seccomp(kind: &str) -> bool {
 
 /// The violation detail for disallowed seccomp profiles.
 fn forbidden_seccomp(pod: &Pod) -> Option<String> {
-    let of_pod = is_forbidden_seccomp(seccomp(pod.spec));
-    let names = pod.names_where(|c| is_forbidden_seccomp(seccomp(c)));
-    if !of_pod && names.is_empty() {
+    let is_pod_forbidden = is_forbidden_seccomp(seccomp(pod.spec));
+    let names = pod.names_where(|container| is_forbidden_seccomp(seccomp(container)));
+    if !is_pod_forbidden && names.is_empty() {
         return None;
     }
     let mut kinds = Vec::new();
-    for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|k| is_forbidden_seccomp(k)) {
+    for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|kind| is_forbidden_seccomp(kind)) {
         note(&mut kinds, kind);
     }
-    let setters = setters(of_pod, &names);
-    Some(format!("{setters} must not set securityContext.seccompProfile.type to {}", quoted(&kinds)))
+    let setters = setters(is_pod_forbidden, &names);
+    Some(format!("{setters} must not set securityContext.seccompProfile.type to {}", quote_names(&kinds)))
 }
 
 fn baseline_seccomp(pod: &Pod) -> Option<Violation> {
@@ -426,7 +448,7 @@ fn restricted_seccomp(pod: &Pod) -> Option<Violation> {
     if !seccomp(pod.spec).is_empty() {
         return None;
     }
-    let names = pod.names_where(|c| seccomp(c).is_empty());
+    let names = pod.names_where(|container| seccomp(container).is_empty());
     if names.is_empty() {
         return None;
     }
@@ -455,16 +477,17 @@ fn sysctls(pod: &Pod) -> Option<Violation> {
         ("net.ipv4.tcp_wmem", 32),
     ];
 
-    let names = meta::list_at(pod.spec, &["securityContext", "sysctls"]).iter().map(|s| meta::str_at(s, &["name"]));
+    let names =
+        meta::list_at(pod.spec, &["securityContext", "sysctls"]).iter().map(|sysctl| meta::str_at(sysctl, &["name"]));
     let forbidden: Vec<&str> =
         names.filter(|name| !SAFE.iter().any(|(safe, since)| safe == name && pod.minor >= *since)).collect();
     if forbidden.is_empty() { None } else { violation("forbidden sysctls", forbidden.join(", ")) }
 }
 
 fn host_process(pod: &Pod) -> Option<Violation> {
-    let set = |holder: &Value| meta::bool_at(holder, &["securityContext", "windowsOptions", "hostProcess"]);
-    let names = pod.names_where(set);
-    let of_pod = set(pod.spec);
+    let is_set = |holder: &Value| meta::bool_at(holder, &["securityContext", "windowsOptions", "hostProcess"]);
+    let names = pod.names_where(is_set);
+    let of_pod = is_set(pod.spec);
     if !of_pod && names.is_empty() {
         return None;
     }
@@ -473,9 +496,10 @@ fn host_process(pod: &Pod) -> Option<Violation> {
 }
 
 fn privilege_escalation(pod: &Pod) -> Option<Violation> {
-    let is_disabled =
-        |c: &Value| meta::at(c, &["securityContext", "allowPrivilegeEscalation"]) == Some(&Value::Bool(false));
-    let names = pod.names_where(|c| !is_disabled(c));
+    let is_disabled = |container: &Value| {
+        meta::at(container, &["securityContext", "allowPrivilegeEscalation"]) == Some(&Value::Bool(false))
+    };
+    let names = pod.names_where(|container| !is_disabled(container));
     if names.is_empty() || pod.is_windows() {
         return None;
     }
@@ -488,11 +512,13 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
         return None;
     }
 
-    let drops_all = |c: &Value| {
-        meta::list_at(c, &["securityContext", "capabilities", "drop"]).iter().any(|capability| capability == "ALL")
+    let drops_all = |container: &Value| {
+        meta::list_at(container, &["securityContext", "capabilities", "drop"])
+            .iter()
+            .any(|capability| capability == "ALL")
     };
     let mut details = Vec::new();
-    let not_dropping = pod.names_where(|c| !drops_all(c));
+    let not_dropping = pod.names_where(|container| !drops_all(container));
     if !not_dropping.is_empty() {
         details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&not_dropping)));
     }
@@ -502,7 +528,7 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
         details.push(format!(
             "{} must not include {} in securityContext.capabilities.add",
             containers(&adding),
-            quoted(&caps)
+            quote_names(&caps)
         ));
     }
 
@@ -530,23 +556,24 @@ fn restricted_volumes(pod: &Pod) -> Option<Violation> {
     let detail = format!(
         "{} {} {} {} {}",
         plural("volume", "volumes", names.len()),
-        quoted(&names),
+        quote_names(&names),
         plural("uses", "use", names.len()),
         plural("restricted volume type", "restricted volume types", types.len()),
-        quoted(&types)
+        quote_names(&types)
     );
     violation("restricted volume types", detail)
 }
 
 fn run_as_non_root(pod: &Pod) -> Option<Violation> {
-    let of = |holder: &Value| meta::at(holder, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
-    let pod_level = of(pod.spec);
-    let root = pod.names_where(|c| of(c) == Some(false));
+    let run_as_non_root =
+        |holder: &Value| meta::at(holder, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
+    let pod_level = run_as_non_root(pod.spec);
+    let root = pod.names_where(|container| run_as_non_root(container) == Some(false));
     if pod_level == Some(false) || !root.is_empty() {
         let setters = setters(pod_level == Some(false), &root);
         return violation("runAsNonRoot != true", format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
-    let open = pod.names_where(|c| of(c).is_none());
+    let open = pod.names_where(|container| run_as_non_root(container).is_none());
     if pod_level == Some(true) || open.is_empty() {
         return None;
     }
@@ -555,12 +582,12 @@ fn run_as_non_root(pod: &Pod) -> Option<Violation> {
 }
 
 fn run_as_user(pod: &Pod) -> Option<Violation> {
-    let root = |holder: &Value| meta::i64_at(holder, &["securityContext", "runAsUser"]) == Some(0);
-    let names = pod.names_where(root);
-    if !root(pod.spec) && names.is_empty() {
+    let is_root = |holder: &Value| meta::i64_at(holder, &["securityContext", "runAsUser"]) == Some(0);
+    let names = pod.names_where(is_root);
+    if !is_root(pod.spec) && names.is_empty() {
         return None;
     }
-    violation("runAsUser=0", format!("{} must not set runAsUser=0", setters(root(pod.spec), &names)))
+    violation("runAsUser=0", format!("{} must not set runAsUser=0", setters(is_root(pod.spec), &names)))
 }
 
 #[cfg(test)]

@@ -109,7 +109,9 @@ impl PolicyCommon {
         scope.set("params", from_json(param, &Untyped));
         scope.set("namespaceObject", from_json(namespace, &Untyped));
         scope.clear_variables();
-        self.variables.iter().for_each(|(name, program)| scope.define(name, program));
+        for (name, program) in &self.variables {
+            scope.define(name, program);
+        }
     }
 
     /// Whether the match conditions hold. Errors are returned only under `failurePolicy: Fail`.

@@ -43,7 +43,7 @@ pub(crate) fn count(used: &mut Usage, name: &str) {
 /// requested values, or the allocated one if the resize is infeasible (Kubernetes documentation, "Resize CPU and Memory
 /// Resources assigned to Containers").
 fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
-    let infeasible = meta::list_at(pod, &["status", "conditions"]).iter().any(|condition| {
+    let is_infeasible = meta::list_at(pod, &["status", "conditions"]).iter().any(|condition| {
         meta::str_at(condition, &["type"]) == "PodResizePending" && meta::str_at(condition, &["reason"]) == "Infeasible"
     });
 
@@ -59,7 +59,7 @@ fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
                     let requested =
                         meta::at(container, &["resources", key, resource]).filter(|requested| *requested != actual);
                     let amounts = requested.and_then(Quantity::from_value).zip(Quantity::from_value(actual));
-                    if amounts.is_some_and(|(requested, actual)| infeasible || actual > requested) {
+                    if amounts.is_some_and(|(requested, actual)| is_infeasible || actual > requested) {
                         effective.to_mut()["spec"][list][i]["resources"][key][resource] = actual.clone();
                     }
                 }
@@ -149,7 +149,7 @@ pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
     let legacy_class = meta::annotation(claim, "volume.beta.kubernetes.io/storage-class");
     let class = legacy_class.unwrap_or(meta::str_at(claim, &["spec", "storageClassName"]));
     if !class.is_empty() {
-        let of_class = |what: &str| format!("{class}.storageclass.storage.k8s.io/{what}");
+        let of_class = |resource: &str| format!("{class}.storageclass.storage.k8s.io/{resource}");
         used.insert(of_class("persistentvolumeclaims"), one());
         if let Some(storage) = storage {
             used.insert(of_class("requests.storage"), storage);
@@ -160,15 +160,21 @@ pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
 /// Whether an object matches a quota's scopes. Among built-in kinds, only pods and PVCs have scopes.
 pub fn in_scope(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let scopes = meta::list_at(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
-    let plain = scopes.map(|scope| (scope, "Exists", &[][..]));
-    let selected = meta::list_at(quota, &["spec", "scopeSelector", "matchExpressions"])
-        .iter()
-        .map(|e| (meta::str_at(e, &["scopeName"]), meta::str_at(e, &["operator"]), meta::list_at(e, &["values"])));
-    plain.chain(selected).all(|(scope, operator, values)| kind.rules.is_in_scope(object, scope, operator, values))
+    let simple_scopes = scopes.map(|scope| (scope, "Exists", &[][..]));
+    let selected = meta::list_at(quota, &["spec", "scopeSelector", "matchExpressions"]).iter().map(|expression| {
+        (
+            meta::str_at(expression, &["scopeName"]),
+            meta::str_at(expression, &["operator"]),
+            meta::list_at(expression, &["values"]),
+        )
+    });
+    simple_scopes
+        .chain(selected)
+        .all(|(scope, operator, values)| kind.rules.is_in_scope(object, scope, operator, values))
 }
 
 pub(crate) fn pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
-    let is_set = |path: &[&str]| meta::at(pod, path).is_some_and(|v| !v.is_null());
+    let is_set = |path: &[&str]| meta::at(pod, path).is_some_and(|value| !value.is_null());
     match scope {
         "Terminating" => is_set(&["spec", "activeDeadlineSeconds"]),
         "NotTerminating" => !is_set(&["spec", "activeDeadlineSeconds"]),
@@ -193,13 +199,13 @@ pub(crate) fn claim_in_scope(claim: &Value, scope: &str, operator: &str, values:
 
 /// Whether any of these classes matches. An empty name means no class.
 fn is_of_class(classes: &[&str], operator: &str, values: &[Value]) -> bool {
-    let listed = |class: &&str| values.iter().any(|value| value == class);
-    let mut some = classes.iter().filter(|class| !class.is_empty());
+    let is_listed = |class: &&str| values.iter().any(|value| value == class);
+    let mut named_classes = classes.iter().filter(|class| !class.is_empty());
     match operator {
-        "In" => some.any(listed),
-        "NotIn" => some.clone().next().is_none() || some.any(|class| !listed(class)),
-        "DoesNotExist" => some.next().is_none(),
-        _ => some.next().is_some(),
+        "In" => named_classes.any(is_listed),
+        "NotIn" => named_classes.clone().next().is_none() || named_classes.any(|class| !is_listed(class)),
+        "DoesNotExist" => named_classes.next().is_none(),
+        _ => named_classes.next().is_some(),
     }
 }
 
@@ -208,7 +214,7 @@ fn crosses_namespaces(affinity: Option<&Value>) -> bool {
     match affinity {
         Some(Value::Object(map)) => map.iter().any(|(key, value)| {
             key == "namespaceSelector" && !value.is_null()
-                || key == "namespaces" && value.as_array().is_some_and(|l| !l.is_empty())
+                || key == "namespaces" && value.as_array().is_some_and(|namespaces| !namespaces.is_empty())
                 || crosses_namespaces(Some(value))
         }),
         Some(Value::Array(list)) => list.iter().any(|value| crosses_namespaces(Some(value))),
@@ -233,21 +239,21 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     let hard = amounts(quota, &["status", "hard"]);
     let mut delta = usage(kind, new);
     let concerned: Vec<String> = delta.keys().filter(|name| hard.contains_key(*name)).cloned().collect();
-    let compute = kind.rules.runs_containers() && COMPUTE.iter().any(|name| hard.contains_key(*name));
-    if concerned.is_empty() && !compute || !in_scope(quota, kind, new) {
+    let limits_compute = kind.rules.runs_containers() && COMPUTE.iter().any(|name| hard.contains_key(*name));
+    if concerned.is_empty() && !limits_compute || !in_scope(quota, kind, new) {
         return Ok(None);
     }
 
     let name = meta::name(quota);
     if kind.rules.runs_containers() && old.is_none() {
-        let missing = unspecified(&hard, new);
+        let missing = unspecified_resources(&hard, new);
         if !missing.is_empty() {
             return Err(format!("failed quota: {name}: must specify {}", missing.join("; ")).into());
         }
     }
 
     let used = amounts(quota, &["status", "used"]);
-    let unknown: Vec<&str> = concerned.iter().filter(|n| !used.contains_key(*n)).map(String::as_str).collect();
+    let unknown: Vec<&str> = concerned.iter().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")).into());
     }
@@ -268,8 +274,10 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
         }
     }
 
-    let exceeded: Vec<&String> =
-        delta.keys().filter(|n| after.get(*n).zip(hard.get(*n)).is_some_and(|(a, h)| a > h)).collect();
+    let exceeded: Vec<&String> = delta
+        .keys()
+        .filter(|name| after.get(*name).zip(hard.get(*name)).is_some_and(|(usage, limit)| usage > limit))
+        .collect();
     if !exceeded.is_empty() {
         return Err(format!(
             "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
@@ -289,8 +297,9 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
 }
 
 /// Lists the containers that omit a resource that the quota limits: `requests.cpu for: a,b`.
-fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
-    let is_set_for_pod = |key| meta::map_at(pod, &["spec", "resources", key]).is_some_and(|all| !all.is_empty());
+fn unspecified_resources(hard: &Usage, pod: &Value) -> Vec<String> {
+    let is_set_for_pod =
+        |key| meta::map_at(pod, &["spec", "resources", key]).is_some_and(|amounts| !amounts.is_empty());
     if is_set_for_pod("requests") || is_set_for_pod("limits") {
         return Vec::new();
     }
@@ -311,7 +320,7 @@ fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
     }
     missing
         .iter()
-        .map(|(name, of)| format!("{name} for: {}", of.iter().cloned().collect::<Vec<_>>().join(",")))
+        .map(|(name, containers)| format!("{name} for: {}", containers.iter().cloned().collect::<Vec<_>>().join(",")))
         .collect()
 }
 

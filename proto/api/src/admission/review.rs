@@ -142,7 +142,7 @@ impl ReviewCall<'_> {
 
         let verdict = match meta::bool_at(response, &["allowed"]) {
             true => Ok(()),
-            false => Err(denied(self.webhook, response.get("status").unwrap_or(&Value::Null))),
+            false => Err(denial_status(self.webhook, response.get("status").unwrap_or(&Value::Null))),
         };
         Ok(ReviewResponse {
             verdict,
@@ -173,7 +173,7 @@ impl ReviewCall<'_> {
 }
 
 /// Converts a webhook's status to a failure that names the webhook.
-fn denied(webhook: &str, webhook_status: &Value) -> Status {
+fn denial_status(webhook: &str, webhook_status: &Value) -> Status {
     let text = |key: &str| meta::str_at(webhook_status, &[key]);
     let denied = format!("admission webhook {webhook:?} denied the request");
     let message = match (text("message"), text("reason")) {

@@ -42,7 +42,8 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
     if meta::str_at(service, &["spec", "type"]) != "ClusterIP" {
         return None;
     }
-    let Some(service_port) = meta::list_at(service, &["spec", "ports"]).iter().find(|p| p["port"] == *port) else {
+    let Some(service_port) = meta::list_at(service, &["spec", "ports"]).iter().find(|entry| entry["port"] == *port)
+    else {
         return unavailable(
             "ServicePortError",
             format!("service/{name} in {namespace:?} is not listening on port {port}"),
@@ -74,10 +75,12 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
 /// The APIService's new status, or `None` if it is unchanged.
 pub fn updated_status(object: &Value, availability: &Availability, now: Timestamp) -> Option<Value> {
     let state = if availability.is_available { "True" } else { "False" };
-    let all = meta::list_at(object, &["status", "conditions"]);
-    let before = all.iter().find(|condition| condition["type"] == "Available");
-    if before.is_some_and(|b| {
-        b["status"] == state && b["reason"] == availability.reason && b["message"] == availability.message
+    let conditions = meta::list_at(object, &["status", "conditions"]);
+    let before = conditions.iter().find(|condition| condition["type"] == "Available");
+    if before.is_some_and(|before| {
+        before["status"] == state
+            && before["reason"] == availability.reason
+            && before["message"] == availability.message
     }) {
         return None;
     }
@@ -87,7 +90,7 @@ pub fn updated_status(object: &Value, availability: &Availability, now: Timestam
         "lastTransitionTime": since.unwrap_or_else(|| json!(meta::format_time(now))),
         "reason": availability.reason, "message": availability.message,
     });
-    let others = all.iter().filter(|condition| condition["type"] != "Available").cloned();
+    let others = conditions.iter().filter(|condition| condition["type"] != "Available").cloned();
     Some(json!({"conditions": others.chain([condition]).collect::<Vec<_>>()}))
 }
 

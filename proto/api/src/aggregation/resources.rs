@@ -4,7 +4,7 @@ use skiff_json::{Map, Value, json};
 
 /// The resources of a group version, each with its subresources.
 pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
-    let all = listed["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let resources = listed["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
     let or_default =
         |value: &Value, default: &str| json!(value.as_str().filter(|text| !text.is_empty()).unwrap_or(default));
@@ -16,7 +16,7 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
     let verbs = |resource: &Value| if resource["verbs"].is_array() { resource["verbs"].clone() } else { json!([]) };
 
     let mut found: Vec<(String, Map)> = Vec::new();
-    for resource in all.iter().filter(|resource| !name(resource).contains('/')) {
+    for resource in resources.iter().filter(|resource| !name(resource).contains('/')) {
         let scope = if resource["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let mut entry = Map::from_iter([
             ("resource".to_owned(), json!(name(resource))),
@@ -33,7 +33,7 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
         found.push((name(resource), entry));
     }
 
-    for resource in all {
+    for resource in resources {
         let name = name(resource);
         let Some((parent, child)) = name.split_once('/') else { continue };
         let Some((_, entry)) = found.iter_mut().find(|(name, _)| name == parent) else { continue };

@@ -55,7 +55,9 @@ impl ApiService {
             backend,
             ca: String::from_utf8(ca).unwrap_or_default(),
             skips_tls_verify: meta::bool_at(object, &["spec", "insecureSkipTLSVerify"]),
-            is_available: conditions.iter().any(|c| c["type"] == "Available" && c["status"] == "True"),
+            is_available: conditions
+                .iter()
+                .any(|condition| condition["type"] == "Available" && condition["status"] == "True"),
             is_crd_managed: service.is_none() && meta::label(object, super::MANAGED) == Some("true"),
         }
     }

@@ -31,8 +31,8 @@ struct NodeDiff {
 
 impl NodeDiff {
     /// Derives the change from the old and new presence, and whether the values differ.
-    fn new(was: bool, is: bool, differs: bool, below: Comparison) -> NodeDiff {
-        NodeDiff { is_written: is && (!was || differs), is_removed: was && !is, below }
+    fn new(was_present: bool, is_present: bool, differs: bool, below: Comparison) -> NodeDiff {
+        NodeDiff { is_written: is_present && (!was_present || differs), is_removed: was_present && !is_present, below }
     }
 }
 
@@ -83,13 +83,13 @@ pub(super) fn is_same_value(old: Option<&Value>, new: Option<&Value>) -> bool {
 
 fn of_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Comparison {
     let mut diffs = ChildDiffs::default();
-    for (key, was) in old.into_iter().flatten() {
-        let is = new.and_then(|new| new.get(key));
-        diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), Some(was), is));
+    for (key, old_value) in old.into_iter().flatten() {
+        let new_value = new.and_then(|new| new.get(key));
+        diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), Some(old_value), new_value));
     }
-    for (key, is) in new.into_iter().flatten() {
+    for (key, new_value) in new.into_iter().flatten() {
         if old.is_none_or(|old| !old.contains_key(key)) {
-            diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), None, Some(is)));
+            diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), None, Some(new_value)));
         }
     }
     diffs.finish()
@@ -98,14 +98,21 @@ fn of_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Compar
 fn of_items(list: &ListShape, old_and_new: [Option<&Vec<Value>>; 2]) -> Comparison {
     let mut named: HashMap<PathElement, [Vec<&Value>; 2]> = HashMap::new();
     for (side, items) in old_and_new.into_iter().enumerate() {
-        items.into_iter().flatten().for_each(|item| named.entry(element(list, item)).or_default()[side].push(item));
+        for item in items.into_iter().flatten() {
+            named.entry(element(list, item)).or_default()[side].push(item);
+        }
     }
     let mut diffs = ChildDiffs::default();
-    for (name, [was, is]) in named {
-        let diff = match was.len() > 1 || is.len() > 1 {
+    for (name, [old_items, new_items]) in named {
+        let diff = match old_items.len() > 1 || new_items.len() > 1 {
             // Items with duplicate keys are owned as a unit.
-            true => NodeDiff::new(!was.is_empty(), !is.is_empty(), was != is, Comparison::default()),
-            false => at(SchemaRef::of(&list.item), was.first().copied(), is.first().copied()),
+            true => NodeDiff::new(
+                !old_items.is_empty(),
+                !new_items.is_empty(),
+                old_items != new_items,
+                Comparison::default(),
+            ),
+            false => at(SchemaRef::of(&list.item), old_items.first().copied(), new_items.first().copied()),
         };
         diffs.note(|| name.clone(), diff);
     }

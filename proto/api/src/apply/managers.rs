@@ -125,23 +125,25 @@ impl Managers {
     }
 
     pub fn position(&self, manager: &Manager) -> Option<usize> {
-        self.0.iter().position(|m| m.is_same(manager))
+        self.0.iter().position(|entry| entry.is_same(manager))
     }
 
     pub fn drop_empty(&mut self) {
-        self.0.retain(|m| !m.owned.is_empty());
+        self.0.retain(|manager| !manager.owned.is_empty());
     }
 
     /// Merges the oldest update entries per API version if there are too many.
     pub fn cap(&mut self) {
-        let is_update = |m: &Manager| m.operation == Operation::Update;
-        let mut surplus = self.0.iter().filter(|m| is_update(m)).count().saturating_sub(UPDATE_MANAGERS_MAX);
+        let is_update = |manager: &Manager| manager.operation == Operation::Update;
+        let mut surplus =
+            self.0.iter().filter(|manager| is_update(manager)).count().saturating_sub(UPDATE_MANAGERS_MAX);
         if surplus == 0 {
             return;
         }
 
-        let mut updaters: Vec<Manager> = self.0.extract_if(.., |m| is_update(m)).collect();
-        updaters.sort_by_cached_key(|m| (m.name != OLD_UPDATES, m.time.clone(), m.name.clone()));
+        let mut updaters: Vec<Manager> = self.0.extract_if(.., |manager| is_update(manager)).collect();
+        updaters
+            .sort_by_cached_key(|manager| (manager.name != OLD_UPDATES, manager.time.clone(), manager.name.clone()));
 
         let mut oldest: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
         for updater in updaters {
@@ -157,7 +159,7 @@ impl Managers {
         for mut older in oldest.into_values() {
             let Some(mut newest) = older.pop() else { continue };
             if !older.is_empty() {
-                newest.owned.add(older.into_iter().map(|m| m.owned).collect());
+                newest.owned.add(older.into_iter().map(|manager| manager.owned).collect());
                 newest.name = OLD_UPDATES.into();
                 newest.subresource = String::new();
             }
@@ -181,7 +183,9 @@ pub(super) fn is_reset(obj: &Value) -> bool {
     match meta::at(obj, &["metadata", "managedFields"]) {
         Some(Value::Array(entries)) => match entries.as_slice() {
             [] => true,
-            [only] => only.as_object().is_some_and(|m| m.values().all(|v| v.as_str() == Some("") || v.is_null())),
+            [entry] => entry
+                .as_object()
+                .is_some_and(|members| members.values().all(|value| value.as_str() == Some("") || value.is_null())),
             _ => false,
         },
         _ => false,

@@ -59,7 +59,7 @@ pub fn apply(
         );
         return Err(Status::bad_request(text));
     }
-    if meta::at(applied, &["metadata", "managedFields"]).is_some_and(|v| !v.is_null()) {
+    if meta::at(applied, &["metadata", "managedFields"]).is_some_and(|value| !value.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     let problems = typed::check(SchemaRef::Type(schema), applied);
@@ -107,12 +107,12 @@ impl Request<'_> {
         let mut live = self.live.clone();
         let mut managers = Managers::take(&mut live);
         if managers.0.is_empty() {
-            let all = compare(schema_ref, &new_object(self.schema, "", ""), &live, self.ignored).written;
+            let all_fields = compare(schema_ref, &new_object(self.schema, "", ""), &live, self.ignored).written;
             managers.0.push(Manager {
                 name: BEFORE_FIRST_APPLY.into(),
                 operation: Operation::Update,
                 subresource: String::new(),
-                owned: all.difference(&UNOWNED_FIELDS),
+                owned: all_fields.difference(&UNOWNED_FIELDS),
                 ..self.applier.clone()
             });
         }
@@ -164,10 +164,10 @@ fn transfer_ownership(
     force: bool,
 ) -> Result<(), Vec<Conflict>> {
     let mut conflicts: Vec<Conflict> = Vec::new();
-    for entry in managers.0.iter().filter(|m| !m.is_same(applier)) {
-        let both = entry.owned.intersection(&changed.written);
-        if !both.is_empty() {
-            conflicts.push((entry.clone(), both));
+    for entry in managers.0.iter().filter(|manager| !manager.is_same(applier)) {
+        let contested = entry.owned.intersection(&changed.written);
+        if !contested.is_empty() {
+            conflicts.push((entry.clone(), contested));
         }
     }
     if !force && !conflicts.is_empty() {
@@ -175,7 +175,7 @@ fn transfer_ownership(
         return Err(conflicts);
     }
 
-    for entry in managers.0.iter_mut().filter(|m| !m.is_same(applier)) {
+    for entry in managers.0.iter_mut().filter(|manager| !manager.is_same(applier)) {
         entry.owned.remove_all(&changed.written);
         entry.owned.remove_all(&changed.removed);
     }
@@ -191,10 +191,11 @@ fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSe
         |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
     let last = last.clone().with_named_fields(schema_ref);
-    let all = paths(&merged);
-    let owned: FieldSet = others.0.iter().map(|m| &m.owned).chain([now]).cloned().collect();
-    let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
-    without(&all.difference(&paths(&without(&unowned))).intersection(&last))
+    let merged_paths = paths(&merged);
+    let owned: FieldSet = others.0.iter().map(|manager| &manager.owned).chain([now]).cloned().collect();
+    let unowned =
+        merged_paths.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
+    without(&merged_paths.difference(&paths(&without(&unowned))).intersection(&last))
 }
 
 /// Records an ordinary write's changes in `new.metadata.managedFields`.
@@ -244,16 +245,16 @@ pub fn track_update(
         time: managers::stamp(now),
         owned: FieldSet::default(),
     };
-    let own = managers.position(&applier);
+    let applier_index = managers.position(&applier);
     for (at, entry) in managers.0.iter_mut().enumerate() {
         entry.owned.remove_all(&changed.removed);
-        if Some(at) != own {
+        if Some(at) != applier_index {
             entry.owned.remove_all(&changed.written);
         }
     }
 
     applier.owned = changed.written.difference(&UNOWNED_FIELDS);
-    match own.map(|at| &mut managers.0[at]) {
+    match applier_index.map(|at| &mut managers.0[at]) {
         _ if applier.owned.is_empty() => {}
         Some(entry) => {
             entry.owned.add(applier.owned);
@@ -273,28 +274,30 @@ pub fn track_update(
 fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> Managers {
     let is_reset = subresource.is_empty() && managers::is_reset(new);
     let path = ["metadata", "managedFields"];
-    let both = old.and_then(|old| meta::at(old, &path)).zip(meta::at(new, &path));
-    if !subresource.is_empty() && both.is_none_or(|(old, new)| old != new) {
+    let values = old.and_then(|old| meta::at(old, &path)).zip(meta::at(new, &path));
+    if !subresource.is_empty() && values.is_none_or(|(old, new)| old != new) {
         meta::unset(new, "managedFields");
     }
     match (Managers::take(new), old) {
-        (given, Some(old)) if given.0.is_empty() && !is_reset => Managers::of(old),
-        (given, _) => given,
+        (requested, Some(old)) if requested.0.is_empty() && !is_reset => Managers::of(old),
+        (requested, _) => requested,
     }
 }
 
 /// Restores the old object if only `managedFields` timestamps changed, so that the write is a no-op.
 pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
-    let was = &old["metadata"];
-    let is = &new["metadata"];
-    if !meta::equal_except(was, is, &["managedFields", "resourceVersion"])
+    let old_metadata = &old["metadata"];
+    let new_metadata = &new["metadata"];
+    if !meta::equal_except(old_metadata, new_metadata, &["managedFields", "resourceVersion"])
         || !meta::equal_except(old, new, &["metadata"])
     {
         return;
     }
-    let before = meta::list_at(was, &["managedFields"]);
-    let after = meta::list_at(is, &["managedFields"]);
-    if before.len() == after.len() && before.iter().zip(after).all(|(a, b)| meta::equal_except(a, b, &["time"])) {
+    let before = meta::list_at(old_metadata, &["managedFields"]);
+    let after = meta::list_at(new_metadata, &["managedFields"]);
+    if before.len() == after.len()
+        && before.iter().zip(after).all(|(old_entry, new_entry)| meta::equal_except(old_entry, new_entry, &["time"]))
+    {
         *new = old.clone();
     }
 }
@@ -328,9 +331,9 @@ fn reset_fields(kind: &Kind, subresource: &str) -> FieldSet {
     match subresource {
         "" | "scale" | "ephemeralcontainers" | "resize" if kind.has_status() => FieldSet::of(&["status"]),
         "status" => {
-            let some = kind.rules.status_resets().iter().map(|name| FieldSet::of(&["metadata", name]));
-            let all = (!kind.is_builtin()).then(|| FieldSet::of(&["metadata"]));
-            some.chain(all).chain([FieldSet::of(&["spec"])]).collect()
+            let reset_fields = kind.rules.status_resets().iter().map(|name| FieldSet::of(&["metadata", name]));
+            let all_metadata = (!kind.is_builtin()).then(|| FieldSet::of(&["metadata"]));
+            reset_fields.chain(all_metadata).chain([FieldSet::of(&["spec"])]).collect()
         }
         "approval" => FieldSet::of(&["spec"]).union(FieldSet::of(&["status", "certificate"])),
         _ => FieldSet::default(),
@@ -346,9 +349,9 @@ fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager
     if let Some(annotations) = last.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.shift_remove(LAST_APPLIED);
     }
-    let text = format!("{}\n", sorted(&last));
-    let others = meta::annotations(&merged).into_iter().flatten().filter(|(k, _)| *k != LAST_APPLIED);
-    let size: usize = others.map(|(k, v)| k.len() + v.as_str().map_or(0, str::len)).sum();
+    let text = format!("{}\n", sort_members(&last));
+    let others = meta::annotations(&merged).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);
+    let size: usize = others.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
     if size + LAST_APPLIED.len() + text.len() <= ANNOTATIONS_MAX {
         meta::set_annotation(&mut merged, LAST_APPLIED, &text);
     }
@@ -356,22 +359,25 @@ fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager
 }
 
 /// The document with sorted keys, as the annotation stores it.
-fn sorted(value: &Value) -> Value {
+fn sort_members(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
-            let mut members: Vec<(String, Value)> = map.iter().map(|(k, v)| (k.clone(), sorted(v))).collect();
+            let mut members: Vec<(String, Value)> =
+                map.iter().map(|(key, value)| (key.clone(), sort_members(value))).collect();
             members.sort_by(|a, b| a.0.cmp(&b.0));
             Value::Object(members.into_iter().collect())
         }
-        Value::Array(items) => Value::Array(items.iter().map(sorted).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(sort_members).collect()),
         other => other.clone(),
     }
 }
 
 fn schema_mismatch(kind: &Kind, applied: &Value, problems: &[String]) -> Status {
     let text = match problems {
-        [only] => only.clone(),
-        many => format!("errors:\n{}", many.iter().map(|p| format!("  {p}")).collect::<Vec<_>>().join("\n")),
+        [problem] => problem.clone(),
+        many => {
+            format!("errors:\n{}", many.iter().map(|problem| format!("  {problem}")).collect::<Vec<_>>().join("\n"))
+        }
     };
     Status::generic(format!(
         "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {text}",

@@ -68,7 +68,11 @@ fn write(out: &mut Vec<u8>, schema: SchemaRef, empty: Option<&Value>, new: &Valu
             out.push(b'[');
             for item in items {
                 match &list.ownership {
-                    ListOwnership::Map(keys) => keys.iter().for_each(|key| write_value(out, &item[&**key])),
+                    ListOwnership::Map(keys) => {
+                        for key in keys.iter() {
+                            write_value(out, &item[&**key]);
+                        }
+                    }
                     _ => write_value(out, item),
                 }
                 write(out, SchemaRef::of(&list.item), None, item);

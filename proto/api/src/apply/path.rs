@@ -62,8 +62,8 @@ impl PathElement {
 /// Formats as `.spec`, `[name="c"]`, `[="v"]` or `[0]`.
 impl std::fmt::Display for PathElement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let shown = |v: &Value| match v {
-            Value::String(s) => go_quote(s),
+        let shown = |value: &Value| match value {
+            Value::String(text) => go_quote(text),
             other => other.to_string(),
         };
         match self {
@@ -71,31 +71,33 @@ impl std::fmt::Display for PathElement {
             Self::Value(value) => write!(f, "[={}]", shown(value)),
             Self::Index(i) => write!(f, "[{i}]"),
             Self::Key(keys) => {
-                let parts: Vec<String> = keys.iter().map(|(k, v)| format!("{k}={}", shown(v))).collect();
+                let parts: Vec<String> = keys.iter().map(|(key, value)| format!("{key}={}", shown(value))).collect();
                 write!(f, "[{}]", parts.join(","))
             }
         }
     }
 }
 
-fn order(a: &Value, b: &Value) -> Ordering {
-    match (a, b) {
-        (Value::Number(x), Value::Number(y)) => x.as_f64().partial_cmp(&y.as_f64()).unwrap_or(Ordering::Equal),
-        (Value::String(x), Value::String(y)) => x.cmp(y),
-        (Value::Bool(x), Value::Bool(y)) => x.cmp(y),
-        _ => a.to_string().cmp(&b.to_string()),
+fn order(left: &Value, right: &Value) -> Ordering {
+    match (left, right) {
+        (Value::Number(left), Value::Number(right)) => {
+            left.as_f64().partial_cmp(&right.as_f64()).unwrap_or(Ordering::Equal)
+        }
+        (Value::String(left), Value::String(right)) => left.cmp(right),
+        (Value::Bool(left), Value::Bool(right)) => left.cmp(right),
+        _ => left.to_string().cmp(&right.to_string()),
     }
 }
 
 impl Ord for PathElement {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            (Self::Field(a), Self::Field(b)) => a.cmp(b),
-            (Self::Index(a), Self::Index(b)) => a.cmp(b),
-            (Self::Value(a), Self::Value(b)) => order(a, b),
-            (Self::Key(a), Self::Key(b)) => {
-                let pairs = a.iter().zip(b).map(|((ka, va), (kb, vb))| ka.cmp(kb).then_with(|| order(va, vb)));
-                pairs.fold(Ordering::Equal, Ordering::then).then(a.len().cmp(&b.len()))
+            (Self::Field(left), Self::Field(right)) => left.cmp(right),
+            (Self::Index(left), Self::Index(right)) => left.cmp(right),
+            (Self::Value(left), Self::Value(right)) => order(left, right),
+            (Self::Key(left), Self::Key(right)) => {
+                let pairs = left.iter().zip(right).map(|((ka, va), (kb, vb))| ka.cmp(kb).then_with(|| order(va, vb)));
+                pairs.fold(Ordering::Equal, Ordering::then).then(left.len().cmp(&right.len()))
             }
             _ => self.rank().cmp(&other.rank()),
         }

@@ -151,13 +151,13 @@ impl FieldSet {
         if other.is_empty() {
             return FieldSet::default();
         }
-        let both = |ours: &Branch| {
-            let theirs = other.branch(&ours.element)?;
-            let is_member = ours.is_member && theirs.is_member;
-            let below = ours.below.intersection(&theirs.below);
-            (is_member || !below.is_empty()).then(|| Branch { element: ours.element.clone(), is_member, below })
+        let intersect = |branch: &Branch| {
+            let other_branch = other.branch(&branch.element)?;
+            let is_member = branch.is_member && other_branch.is_member;
+            let below = branch.below.intersection(&other_branch.below);
+            (is_member || !below.is_empty()).then(|| Branch { element: branch.element.clone(), is_member, below })
         };
-        FieldSet::of_sorted(self.branches().iter().filter_map(both).collect())
+        FieldSet::of_sorted(self.branches().iter().filter_map(intersect).collect())
     }
 
     /// Removes the other set's paths. Returns false if none were present.
@@ -167,11 +167,11 @@ impl FieldSet {
         }
         let as_read = self.as_read.clone();
         let mut is_changed = false;
-        self.branches_mut().retain_mut(|ours| {
-            let Some(theirs) = other.branch(&ours.element) else { return true };
-            is_changed |= ours.below.remove_all(&theirs.below) || ours.is_member && theirs.is_member;
-            ours.is_member &= !theirs.is_member;
-            !ours.is_empty()
+        self.branches_mut().retain_mut(|branch| {
+            let Some(other_branch) = other.branch(&branch.element) else { return true };
+            is_changed |= branch.below.remove_all(&other_branch.below) || branch.is_member && other_branch.is_member;
+            branch.is_member &= !other_branch.is_member;
+            !branch.is_empty()
         });
         if !is_changed {
             self.as_read = as_read;
@@ -194,10 +194,10 @@ impl FieldSet {
 
     /// This set without the given paths and everything below them.
     pub fn without_below(mut self, other: &FieldSet) -> FieldSet {
-        self.branches_mut().retain_mut(|ours| {
-            let Some(theirs) = other.branch(&ours.element) else { return true };
-            ours.below = std::mem::take(&mut ours.below).without_below(&theirs.below);
-            !theirs.is_member && !ours.is_empty()
+        self.branches_mut().retain_mut(|branch| {
+            let Some(other_branch) = other.branch(&branch.element) else { return true };
+            branch.below = std::mem::take(&mut branch.below).without_below(&other_branch.below);
+            !other_branch.is_member && !branch.is_empty()
         });
         self
     }

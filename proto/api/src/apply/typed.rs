@@ -36,7 +36,7 @@ pub(super) fn element(list: &ListShape, item: &Value) -> PathElement {
         ListOwnership::Map(keys) => {
             let mut pairs: Vec<(String, Value)> = Vec::with_capacity(keys.len());
             for key in keys {
-                let found = item.get(key.as_ref()).filter(|v| !v.is_null()).cloned();
+                let found = item.get(key.as_ref()).filter(|value| !value.is_null()).cloned();
                 if let Some(value) = found.or_else(|| key_default(&list.item, key)) {
                     pairs.push((key.to_string(), value));
                 }
@@ -83,8 +83,9 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
         return;
     }
 
-    let at = |path: &[PathElement]| path.iter().map(|e| e.to_string()).collect::<String>();
-    let expected = |what: &str, path: &[PathElement]| format!("{}: expected {what}, got {}", at(path), go_value(value));
+    let at = |path: &[PathElement]| path.iter().map(|element| element.to_string()).collect::<String>();
+    let expected =
+        |type_name: &str, path: &[PathElement]| format!("{}: expected {type_name}, got {}", at(path), go_value(value));
     match schema {
         SchemaRef::Type(def) => match value {
             Value::Object(map) => {
@@ -141,7 +142,7 @@ fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, fo
         } else {
             let name = element(shape, item);
             if !seen.insert(name.clone()) {
-                let at: String = path.iter().map(|e| e.to_string()).collect();
+                let at: String = path.iter().map(|element| element.to_string()).collect();
                 found.push(format!("{at}: duplicate entries for key {name}"));
             }
             path.push(name);
@@ -154,7 +155,7 @@ fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, fo
 /// Formats a value as upstream error messages do.
 fn go_value(value: &Value) -> String {
     let inner = match value {
-        Value::String(s) => s.clone(),
+        Value::String(text) => text.clone(),
         Value::Object(_) => "map[]".into(),
         Value::Array(_) => "[]".into(),
         other => other.to_string(),
@@ -198,17 +199,19 @@ pub(super) fn merge(schema: SchemaRef, live: Option<&Value>, config: Option<&Val
             }
 
             let mut out = Map::new();
-            let keys = live_side.into_iter().flatten().map(|(k, _)| k);
+            let keys = live_side.into_iter().flatten().map(|(key, _)| key);
             let added_keys = config_side
                 .into_iter()
                 .flatten()
-                .map(|(k, _)| k)
-                .filter(|k| live_side.is_none_or(|live_side| !live_side.contains_key(*k)));
+                .map(|(key, _)| key)
+                .filter(|key| live_side.is_none_or(|live_side| !live_side.contains_key(*key)));
             for key in keys.chain(added_keys) {
                 let below = schema.field(key);
-                if let Some(merged) =
-                    merge(below, live_side.and_then(|m| m.get(key)), config_side.and_then(|m| m.get(key)))
-                {
+                if let Some(merged) = merge(
+                    below,
+                    live_side.and_then(|members| members.get(key)),
+                    config_side.and_then(|members| members.get(key)),
+                ) {
                     out.insert(key.clone(), merged);
                 }
             }
@@ -239,43 +242,43 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
     let mut next_shared = shared.next();
     let mut done = HashSet::new();
     let mut out = Vec::with_capacity(left.len().max(right.len()));
-    let mut l = 0;
-    let mut r = 0;
+    let mut live_index = 0;
+    let mut config_index = 0;
 
-    while l < left.len() || r < right.len() {
-        if l < left.len() && r < right.len() {
-            let name = &left[l];
-            if *name == right[r] {
-                done.insert(&right[r]);
-                out.extend(merge(item, in_live.get(name).copied(), config.get(r)));
-                l += 1;
-                r += 1;
+    while live_index < left.len() || config_index < right.len() {
+        if live_index < left.len() && config_index < right.len() {
+            let name = &left[live_index];
+            if *name == right[config_index] {
+                done.insert(&right[config_index]);
+                out.extend(merge(item, in_live.get(name).copied(), config.get(config_index)));
+                live_index += 1;
+                config_index += 1;
                 next_shared = shared.next();
                 continue;
             }
             if in_config.contains(name) && next_shared.is_some_and(|next| next != name) {
-                l += 1;
+                live_index += 1;
                 continue;
             }
         }
 
-        if l < left.len() {
-            let name = &left[l];
+        if live_index < left.len() {
+            let name = &left[live_index];
             if !in_config.contains(name) {
-                out.push(live[l].clone());
-                l += 1;
+                out.push(live[live_index].clone());
+                live_index += 1;
                 continue;
             }
             if done.contains(&name) {
-                l += 1;
+                live_index += 1;
             }
         }
 
-        if r < right.len() {
-            let name = &right[r];
+        if config_index < right.len() {
+            let name = &right[config_index];
             done.insert(name);
-            out.extend(merge(item, in_live.get(name).copied(), config.get(r)));
-            r += 1;
+            out.extend(merge(item, in_live.get(name).copied(), config.get(config_index)));
+            config_index += 1;
             if next_shared == Some(name) {
                 next_shared = shared.next();
             }
@@ -304,13 +307,13 @@ pub(super) fn remove(schema: SchemaRef, value: &Value, removed: &FieldSet) -> Op
             (!out.is_empty()).then_some(Value::Object(out))
         }
         NodeKind::List(list) => {
-            let all = items(Some(value))?;
-            if all.is_empty() {
+            let elements = items(Some(value))?;
+            if elements.is_empty() {
                 return Some(value.clone());
             }
 
             let remaining = |item| remove_at(SchemaRef::of(&list.item), item, removed.branch(&element(list, item)));
-            let out: Vec<Value> = all.iter().filter_map(remaining).collect();
+            let out: Vec<Value> = elements.iter().filter_map(remaining).collect();
             (!out.is_empty()).then_some(Value::Array(out))
         }
     }

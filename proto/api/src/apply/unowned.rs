@@ -21,8 +21,10 @@ pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, S
     let mut atomic = Vec::new();
     find_atomic(known, applied, "", &mut atomic);
     if !atomic.is_empty() {
-        let all = atomic.join(", ");
-        return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {all}"));
+        let atomic_paths = atomic.join(", ");
+        return Err(format!(
+            "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atomic_paths}"
+        ));
     }
     Ok(typed::merge(known, Some(live), Some(applied)).unwrap_or_else(|| live.clone()))
 }

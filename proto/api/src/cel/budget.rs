@@ -56,8 +56,8 @@ impl Budget {
 
     /// The reason to abort the current expression, if any.
     pub fn abort_reason(&self) -> Option<&'static str> {
-        let over_call_limit = self.call.load(Ordering::Relaxed) < 0;
-        if self.is_exhausted() { Some(BUDGET_EXHAUSTED) } else { over_call_limit.then_some(COST_LIMIT_EXCEEDED) }
+        let is_over_call_limit = self.call.load(Ordering::Relaxed) < 0;
+        if self.is_exhausted() { Some(BUDGET_EXHAUSTED) } else { is_over_call_limit.then_some(COST_LIMIT_EXCEEDED) }
     }
 
     pub fn charge(&self, units: u64) -> Result<(), ExecutionError> {
@@ -138,16 +138,16 @@ fn charge_quadratic<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>,
 
 /// Charges for a complete loop up front: the range plus every iteration.
 fn charge_loop<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [budget, each, over] = take(args)?;
+    let [budget, item_cost, over] = take(args)?;
     let charge_loop = over.as_sizer().map_or(1, |over| u64::try_from(*over.size().inner()).unwrap_or(0));
-    charge(&*budget, charge_loop.saturating_mul(units(&*each)).saturating_add(weight(&*over)))?;
+    charge(&*budget, charge_loop.saturating_mul(units(&*item_cost)).saturating_add(weight(&*over)))?;
     Ok(over)
 }
 
 /// Charges for one iteration of a loop that may exit early.
 fn charge_iteration<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [budget, each, condition] = take(args)?;
-    charge(&*budget, units(&*each))?;
+    let [budget, item_cost, condition] = take(args)?;
+    charge(&*budget, units(&*item_cost))?;
     Ok(condition)
 }
 

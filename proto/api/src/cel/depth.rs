@@ -109,17 +109,19 @@ fn depth(text: &str) -> usize {
 
     let mut rest = text.chars();
     let mut before = ' ';
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    while let Some(c) = rest.next() {
+    let is_word = |character: char| character.is_ascii_alphanumeric() || character == '_';
+    while let Some(character) = rest.next() {
         let next = rest.clone().next();
-        match c {
-            '"' | '\'' => skip_string_literal(c, before.eq_ignore_ascii_case(&'r'), &mut rest),
-            '/' if next == Some('/') => rest.by_ref().take_while(|c| *c != '\n').for_each(drop),
+        match character {
+            '"' | '\'' => skip_string_literal(character, before.eq_ignore_ascii_case(&'r'), &mut rest),
+            '/' if next == Some('/') => rest.by_ref().take_while(|character| *character != '\n').for_each(drop),
             '(' | '[' | '{' => {
                 level.count += 1;
                 around.push(std::mem::take(&mut level));
             }
-            ')' | ']' | '}' => drop(close(&mut around, &mut level)),
+            ')' | ']' | '}' => {
+                close(&mut around, &mut level);
+            }
             ',' => {
                 level.part();
                 level.choices = 0;
@@ -133,7 +135,7 @@ fn depth(text: &str) -> usize {
             }
             _ => {}
         }
-        before = c;
+        before = character;
     }
 
     while close(&mut around, &mut level) {}
@@ -150,12 +152,12 @@ fn skip_string_literal(quote: char, is_raw: bool, rest: &mut std::str::Chars<'_>
         _ => 1,
     };
     let mut quotes = 0;
-    while let Some(c) = rest.next() {
-        quotes = if c == quote { quotes + 1 } else { 0 };
+    while let Some(character) = rest.next() {
+        quotes = if character == quote { quotes + 1 } else { 0 };
         if quotes == end {
             return;
         }
-        if c == '\\' && !is_raw {
+        if character == '\\' && !is_raw {
             rest.next();
         }
     }

@@ -79,9 +79,9 @@ fn map<'a>(members: impl IntoIterator<Item = (&'a str, BoxedVal)>) -> BoxedVal {
 }
 
 fn device_value(driver: &str, device: &Value, empty_domains: &[String]) -> BoxedVal {
-    let by_domain = |all: &Value, read: fn(&Value) -> Option<BoxedVal>| {
+    let by_domain = |entries: &Value, read: fn(&Value) -> Option<BoxedVal>| {
         let mut domains: HashMap<_, _> = empty_domains.iter().map(|domain| (domain.as_str(), Vec::new())).collect();
-        for (name, value) in all.as_object().into_iter().flatten() {
+        for (name, value) in entries.as_object().into_iter().flatten() {
             let (domain, name) = name.split_once('/').unwrap_or((driver, name));
             domains.entry(domain).or_default().extend(read(value).map(|value| (name, value)));
         }

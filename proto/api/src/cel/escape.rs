@@ -61,7 +61,7 @@ pub(super) fn unescaped(name: &str) -> String {
 
 /// Converts a property name to a CEL identifier, or `None` if it cannot be escaped.
 pub(super) fn escaped(name: &str) -> Option<String> {
-    if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
+    if name.is_empty() || name.starts_with(|character: char| character.is_ascii_digit()) {
         return None;
     }
     if RESERVED.contains(&name) {

@@ -39,7 +39,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
             return Ok(None);
         }
         let Ok([name, value, inside]) = <[IdedExpr; 3]>::try_from(std::mem::take(args)) else { return Ok(None) };
-        let name = named(helper, name)?;
+        let name = variable_name(helper, name)?;
         Ok(Some(bound(helper, name, value, inside)))
     }))?;
     Ok(())
@@ -75,7 +75,7 @@ fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
         let Some(range) = target.take() else { return Ok(None) };
         let mut args = std::mem::take(args).into_iter();
         let mut next = || args.next().unwrap_or_default();
-        let names = [named(helper, next())?, named(helper, next())?];
+        let names = [variable_name(helper, next())?, variable_name(helper, next())?];
         let first = next();
         let second = args.next();
         let mut builder = ComprehensionBuilder { helper, names };
@@ -84,7 +84,7 @@ fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
     })
 }
 
-fn named(helper: &MacroExprHelper<'_>, arg: IdedExpr) -> Result<String, ParseError> {
+fn variable_name(helper: &MacroExprHelper<'_>, arg: IdedExpr) -> Result<String, ParseError> {
     match arg.expr {
         Expr::Ident(name) => Ok(name),
         _ => Err(helper.new_error(arg.id, "argument must be a simple name")),
@@ -121,25 +121,26 @@ impl ComprehensionBuilder<'_, '_> {
                     element
                 };
 
-                let all = self.collect(range, filter, element);
+                let matches = self.collect(range, filter, element);
                 match loops {
-                    Loop::Map => self.call("@map", vec![all]),
-                    Loop::Entries => self.call("@merged", vec![all]),
-                    _ => all,
+                    Loop::Map => self.call("@map", vec![matches]),
+                    Loop::Entries => self.call("@merged", vec![matches]),
+                    _ => matches,
                 }
             }
         }
     }
 
     /// `all` and `exists`.
-    fn fold(&mut self, range: IdedExpr, predicate: IdedExpr, all: bool) -> IdedExpr {
+    fn fold(&mut self, range: IdedExpr, predicate: IdedExpr, is_universal: bool) -> IdedExpr {
         let predicate = self.inside(predicate);
         let accu = self.ident(RESULT);
         let seen = self.ident(RESULT);
-        let step = self.call(if all { operators::LOGICAL_AND } else { operators::LOGICAL_OR }, vec![accu, predicate]);
-        let keep_going = if all { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
+        let step =
+            self.call(if is_universal { operators::LOGICAL_AND } else { operators::LOGICAL_OR }, vec![accu, predicate]);
+        let keep_going = if is_universal { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
         let condition = self.call(operators::NOT_STRICTLY_FALSE, vec![keep_going]);
-        let init = self.literal(LiteralValue::Boolean(all.into()));
+        let init = self.literal(LiteralValue::Boolean(is_universal.into()));
         self.comprehension(range, [init, condition, step])
     }
 
@@ -225,24 +226,24 @@ fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
 
 /// Builds a map from pairs.
 fn map_of_pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [all] = take(args)?;
-    let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
+    let [entries] = take(args)?;
+    let entries = entries.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
     let entry = |pair: &Item<'v>| -> Result<(CelMapKey<'v>, Box<dyn Val + 'v>), ExecutionError> {
         match pair.downcast_ref::<CelList<'v>>().map(CelList::inner) {
             Some([key, value]) => Ok((key.clone().try_into()?, value.clone())),
             _ => Err(ExecutionError::missing_argument_or_target()),
         }
     };
-    let entries = all.inner().iter().map(entry).collect::<Result<HashMap<_, _>, _>>()?;
+    let entries = entries.inner().iter().map(entry).collect::<Result<HashMap<_, _>, _>>()?;
     Ok(CowVal::owned(CelMap::from(entries)))
 }
 
 /// Merges maps. Duplicate keys are an error.
 fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [all] = take(args)?;
-    let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
+    let [entries] = take(args)?;
+    let entries = entries.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
     let mut out: HashMap<CelMapKey<'v>, Box<dyn Val + 'v>> = HashMap::new();
-    for members in all.inner() {
+    for members in entries.inner() {
         let members = members.downcast_ref::<CelMap<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
         for (key, value) in members.inner() {
             if out.insert(key.clone(), value.clone()).is_some() {

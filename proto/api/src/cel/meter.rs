@@ -39,7 +39,8 @@ fn rewrite(expression: IdedExpr, loops: u32) -> IdedExpr {
         Expr::Call(call) => self::call(call, loops),
         Expr::Comprehension(over) => Expr::Comprehension(Box::new(comprehension(*over, loops))),
         Expr::List(mut list) => {
-            list.elements = list.elements.into_iter().map(|item| weighed(rewrite(item, loops), "@weigh")).collect();
+            list.elements =
+                list.elements.into_iter().map(|item| add_weighing(rewrite(item, loops), "@weigh")).collect();
             Expr::List(list)
         }
         Expr::Map(map) => {
@@ -60,7 +61,7 @@ fn entry(entry: IdedEntryExpr, loops: u32) -> IdedEntryExpr {
     let expr = match entry.expr {
         EntryExpr::MapEntry(pair) => EntryExpr::MapEntry(MapEntryExpr {
             key: rewrite(pair.key, loops),
-            value: weighed(rewrite(pair.value, loops), "@weigh"),
+            value: add_weighing(rewrite(pair.value, loops), "@weigh"),
             optional: pair.optional,
         }),
         field @ EntryExpr::StructField(_) => field,
@@ -73,14 +74,14 @@ fn construction(object: StructExpr, loops: u32) -> Expr {
     let field = |item: IdedEntryExpr| match item.expr {
         EntryExpr::StructField(field) => {
             let key = literal(LiteralValue::String(unescaped(&field.field).into()));
-            let value = weighed(rewrite(field.value, loops), "@weigh");
+            let value = add_weighing(rewrite(field.value, loops), "@weigh");
             let expr = EntryExpr::MapEntry(MapEntryExpr { key, value, optional: field.optional });
             IdedEntryExpr { id: item.id, expr }
         }
         EntryExpr::MapEntry(_) => entry(item, loops),
     };
     let fields = Expr::Map(MapExpr { entries: object.entries.into_iter().map(field).collect() });
-    called("@object", vec![literal(LiteralValue::String(object.type_name.into())), bare(fields)])
+    call_expr("@object", vec![literal(LiteralValue::String(object.type_name.into())), bare(fields)])
 }
 
 fn call(mut call: CallExpr, loops: u32) -> Expr {
@@ -100,7 +101,7 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
                 matches!(&call.args[..], [IdedExpr { expr: Expr::Ident(name), .. }, _] if name.starts_with('@'));
             let is_number = call.args.iter().any(|arg| is_scalar(&arg.expr));
             let sum = bare(Expr::Call(call));
-            if is_loop || is_number { sum.expr } else { weighed(sum, "@weigh").expr }
+            if is_loop || is_number { sum.expr } else { add_weighing(sum, "@weigh").expr }
         }
         operators::EQUALS
         | operators::NOT_EQUALS
@@ -112,7 +113,7 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
             let is_short =
                 call.func_name != operators::IN && call.args.iter().any(|arg| matches!(arg.expr, Expr::Literal(_)));
             if !is_short {
-                call.args = call.args.into_iter().map(|arg| weighed(arg, "@weigh")).collect();
+                call.args = call.args.into_iter().map(|arg| add_weighing(arg, "@weigh")).collect();
             }
             Expr::Call(call)
         }
@@ -133,10 +134,10 @@ fn function(mut call: CallExpr) -> Expr {
         _ => "@weigh",
     };
 
-    call.args = call.args.into_iter().map(|arg| weighed(arg, meter)).collect();
+    call.args = call.args.into_iter().map(|arg| add_weighing(arg, meter)).collect();
     if target.is_none() {
         let meter = if call.func_name == "check" { "@ruling" } else { meter };
-        call.target = call.target.map(|target| Box::new(weighed(*target, meter)));
+        call.target = call.target.map(|target| Box::new(add_weighing(*target, meter)));
         if let Some((_, metered_name)) = EXPENSIVE.iter().find(|(name, _)| *name == call.func_name) {
             call.func_name = (*metered_name).to_string();
             call.args.push(bare(Expr::Ident(BUDGET.into())));
@@ -145,14 +146,15 @@ fn function(mut call: CallExpr) -> Expr {
 
     // The argument is only a number, so charge for the resulting list.
     if target.as_deref() == Some("lists.range") {
-        weighed(bare(Expr::Call(call)), meter).expr
+        add_weighing(bare(Expr::Call(call)), meter).expr
     } else {
         Expr::Call(call)
     }
 }
 
 fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
-    let each = literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into()));
+    let item_cost =
+        literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into()));
     over.accu_init = rewrite(over.accu_init, loops);
     over.iter_range = rewrite(over.iter_range, loops);
     over.loop_step = rewrite(over.loop_step, loops + 1);
@@ -160,10 +162,10 @@ fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
     match over.loop_cond.expr {
         // `cel.bind`: a comprehension with no iterations.
         Expr::Literal(LiteralValue::Boolean(ref goes_on)) if !*goes_on.inner() => {}
-        Expr::Literal(_) => over.iter_range = charge_call("@turns", vec![each, over.iter_range]),
+        Expr::Literal(_) => over.iter_range = charge_call("@turns", vec![item_cost, over.iter_range]),
         _ => {
-            over.loop_cond = charge_call("@turn", vec![each, over.loop_cond]);
-            over.iter_range = weighed(over.iter_range, "@weigh");
+            over.loop_cond = charge_call("@turn", vec![item_cost, over.loop_cond]);
+            over.iter_range = add_weighing(over.iter_range, "@weigh");
         }
     }
     over
@@ -171,10 +173,10 @@ fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
 
 /// Counts the nodes of an expression, excluding nested loop bodies, which are charged separately.
 fn nodes(expression: &IdedExpr) -> u32 {
-    let all = |parts: &[IdedExpr]| parts.iter().map(nodes).sum::<u32>();
+    let total_nodes = |parts: &[IdedExpr]| parts.iter().map(nodes).sum::<u32>();
     1 + match &expression.expr {
-        Expr::Call(call) => call.target.as_deref().map_or(0, nodes) + all(&call.args),
-        Expr::List(list) => all(&list.elements),
+        Expr::Call(call) => call.target.as_deref().map_or(0, nodes) + total_nodes(&call.args),
+        Expr::List(list) => total_nodes(&list.elements),
         Expr::Select(select) => nodes(&select.operand),
         Expr::Comprehension(over) => nodes(&over.accu_init) + nodes(&over.result),
         Expr::Map(map) => map.entries.iter().map(|entry| entry_nodes(&entry.expr)).sum(),
@@ -195,16 +197,16 @@ fn is_scalar(expr: &Expr) -> bool {
     matches!(expr, Expr::Literal(Int(_) | Double(_) | UInt(_)))
 }
 
-fn weighed(expression: IdedExpr, by: &str) -> IdedExpr {
-    if matches!(expression.expr, Expr::Literal(_)) { expression } else { charge_call(by, vec![expression]) }
+fn add_weighing(expression: IdedExpr, function: &str) -> IdedExpr {
+    if matches!(expression.expr, Expr::Literal(_)) { expression } else { charge_call(function, vec![expression]) }
 }
 
 fn charge_call(function: &str, args: Vec<IdedExpr>) -> IdedExpr {
     let budget = bare(Expr::Ident(BUDGET.into()));
-    bare(called(function, std::iter::once(budget).chain(args).collect()))
+    bare(call_expr(function, std::iter::once(budget).chain(args).collect()))
 }
 
-fn called(function: &str, args: Vec<IdedExpr>) -> Expr {
+fn call_expr(function: &str, args: Vec<IdedExpr>) -> Expr {
     Expr::Call(CallExpr { func_name: function.into(), target: None, args })
 }
 

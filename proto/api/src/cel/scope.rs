@@ -62,7 +62,9 @@ impl<'p> Scope<'p> {
 
     /// Discards cached variable values after one of their inputs has changed.
     pub fn invalidate_variables(&mut self) {
-        self.variables.0.iter_mut().for_each(|variable| variable.value = OnceLock::new());
+        for variable in &mut self.variables.0 {
+            variable.value = OnceLock::new();
+        }
     }
 
     pub fn budget(&self) -> &Budget {

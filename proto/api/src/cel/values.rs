@@ -147,9 +147,13 @@ fn parts_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
             }
         }
     } else if let Some(items) = value.downcast_ref::<CelList<'_>>() {
-        items.inner().iter().for_each(|item| parts_at(&**item, path, visit));
+        for item in items.inner().iter() {
+            parts_at(&**item, path, visit);
+        }
     } else if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        members.inner().values().for_each(|member| parts_at(&**member, path, visit));
+        for member in members.inner().values() {
+            parts_at(&**member, path, visit);
+        }
     }
 }
 
@@ -170,9 +174,9 @@ fn duration(text: &str) -> Option<chrono::Duration> {
 
     let mut nanoseconds = 0.0;
     while !rest.is_empty() && rest != "0" {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let end = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
         let (number, after) = rest.split_at(end);
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
+        let end = after.find(|character: char| character.is_ascii_digit() || character == '.').unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
         let unit = match unit {
             "ns" => 1.0,

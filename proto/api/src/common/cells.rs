@@ -15,19 +15,21 @@ const UNKNOWN: &str = "<unknown>";
 pub fn human_duration(seconds: i64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;
-    let two = |a: i64, x: &str, b: i64, y: &str| if b == 0 { format!("{a}{x}") } else { format!("{a}{x}{b}{y}") };
+    let two_units = |major: i64, major_unit: &str, minor: i64, minor_unit: &str| {
+        if minor == 0 { format!("{major}{major_unit}") } else { format!("{major}{major_unit}{minor}{minor_unit}") }
+    };
     match seconds {
         // Tolerate slight clock skew between machines.
-        s if s < -1 => "<invalid>".into(),
-        s if s < 0 => "0s".into(),
-        s if s < 120 => format!("{s}s"),
-        s if minutes < 10 => two(minutes, "m", s % 60, "s"),
+        seconds if seconds < -1 => "<invalid>".into(),
+        seconds if seconds < 0 => "0s".into(),
+        seconds if seconds < 120 => format!("{seconds}s"),
+        seconds if minutes < 10 => two_units(minutes, "m", seconds % 60, "s"),
         _ if minutes < 180 => format!("{minutes}m"),
-        _ if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        _ if hours < 8 => two_units(hours, "h", minutes % 60, "m"),
         _ if hours < 48 => format!("{hours}h"),
-        _ if hours < 24 * 8 => two(hours / 24, "d", hours % 24, "h"),
+        _ if hours < 24 * 8 => two_units(hours / 24, "d", hours % 24, "h"),
         _ if hours < 24 * 365 * 2 => format!("{}d", hours / 24),
-        _ if hours < 24 * 365 * 8 => two(hours / 24 / 365, "y", (hours / 24) % 365, "d"),
+        _ if hours < 24 * 365 * 8 => two_units(hours / 24 / 365, "y", (hours / 24) % 365, "d"),
         _ => format!("{}y", hours / 24 / 365),
     }
 }
@@ -69,22 +71,22 @@ pub fn number(obj: &Value, path: &[&str]) -> i64 {
 /// An integer or a string (percentages), else `other`.
 pub fn int_or_string(obj: &Value, path: &[&str], other: &str) -> Value {
     match meta::at(obj, path) {
-        Some(Value::String(s)) => s.clone().into(),
-        Some(Value::Number(n)) => n.to_string().into(),
+        Some(Value::String(text)) => text.clone().into(),
+        Some(Value::Number(number)) => number.to_string().into(),
         _ => other.into(),
     }
 }
 
 /// Items joined by commas, `<none>` when there are none.
 pub fn joined(items: impl Iterator<Item = String>) -> String {
-    let all: Vec<String> = items.collect();
-    if all.is_empty() { NONE.into() } else { all.join(",") }
+    let parts: Vec<String> = items.collect();
+    if parts.is_empty() { NONE.into() } else { parts.join(",") }
 }
 
 /// The first three items, followed by the number of others.
-pub fn first_three(items: &[String], none: &str) -> String {
+pub fn first_three(items: &[String], placeholder: &str) -> String {
     if items.is_empty() {
-        return none.into();
+        return placeholder.into();
     }
     let shown = items.iter().take(3).cloned().collect::<Vec<_>>().join(",");
     if items.len() > 3 { format!("{shown} + {} more...", items.len() - 3) } else { shown }
@@ -93,8 +95,8 @@ pub fn first_three(items: &[String], none: &str) -> String {
 /// Names and images of the containers at `path`.
 pub fn containers(obj: &Value, path: &[&str]) -> [Value; 2] {
     let list = meta::list_at(obj, path);
-    let all = |key: &str| list.iter().map(|c| meta::str_at(c, &[key])).collect::<Vec<_>>().join(",");
-    [all("name").into(), all("image").into()]
+    let joined = |key: &str| list.iter().map(|container| meta::str_at(container, &[key])).collect::<Vec<_>>().join(",");
+    [joined("name").into(), joined("image").into()]
 }
 
 /// Names and images of the containers in `spec.template`.
@@ -105,7 +107,7 @@ pub fn template_containers(obj: &Value) -> [Value; 2] {
 /// A `LabelSelector` in its query form.
 pub fn selector(obj: &Value, path: &[&str]) -> Value {
     match meta::at(obj, path).map(LabelSelector::from_json) {
-        Some(Ok(s)) if !s.is_everything() => s.to_string().into(),
+        Some(Ok(selector)) if !selector.is_everything() => selector.to_string().into(),
         Some(Err(_)) => "<error>".into(),
         _ => NONE.into(),
     }
@@ -113,7 +115,7 @@ pub fn selector(obj: &Value, path: &[&str]) -> Value {
 
 /// The number of entries in a map.
 pub fn entries(obj: &Value, key: &str) -> usize {
-    meta::map_at(obj, &[key]).map_or(0, |m| m.len())
+    meta::map_at(obj, &[key]).map_or(0, |members| members.len())
 }
 
 /// The IP or hostname of a load balancer ingress entry.
@@ -126,7 +128,7 @@ pub fn balancer(ingress: &Value) -> String {
 pub fn labels(obj: &Value, path: &[&str]) -> Value {
     let map = meta::map_at(obj, path);
     let mut pairs: Vec<String> =
-        map.into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+        map.into_iter().flatten().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
     pairs.sort();
     joined(pairs.into_iter()).into()
 }

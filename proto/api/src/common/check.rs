@@ -73,7 +73,7 @@ pub(crate) fn list<'a>(obj: &'a Value, key: &str) -> &'a [Value] {
 
 /// The member, if it is present and not null.
 pub(crate) fn some<'a>(obj: &'a Value, key: &str) -> Option<&'a Value> {
-    meta::at(obj, &[key]).filter(|v| !v.is_null())
+    meta::at(obj, &[key]).filter(|value| !value.is_null())
 }
 
 /// The member, or null if it is absent, as error messages show an unset pointer.
@@ -85,7 +85,8 @@ pub(crate) fn shown(obj: &Value, key: &str) -> Value {
 pub(crate) fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
-            let mut members: Vec<(String, Value)> = map.iter().map(|(k, v)| (k.clone(), sorted(v))).collect();
+            let mut members: Vec<(String, Value)> =
+                map.iter().map(|(key, value)| (key.clone(), sorted(value))).collect();
             members.sort_by(|a, b| a.0.cmp(&b.0));
             Value::Object(members.into_iter().collect())
         }
@@ -95,15 +96,15 @@ pub(crate) fn sorted(value: &Value) -> Value {
 
 pub(crate) fn invalid_all(errs: &mut Errors, path: &Path, value: impl Into<Value>, problems: Vec<String>) {
     let value = value.into();
-    errs.extend(problems.into_iter().map(|p| FieldError::invalid(path, value.clone(), p)));
+    errs.extend(problems.into_iter().map(|problem| FieldError::invalid(path, value.clone(), problem)));
 }
 
 pub(crate) const NEGATIVE: &str = "must be greater than or equal to 0";
 
 /// The integer at `key` is not negative.
 pub(crate) fn non_negative(errs: &mut Errors, obj: &Value, key: &str, path: &Path) {
-    if let Some(n) = int(obj, key).filter(|n| *n < 0) {
-        errs.push(FieldError::invalid(path.child(key), n, NEGATIVE));
+    if let Some(number) = int(obj, key).filter(|number| *number < 0) {
+        errs.push(FieldError::invalid(path.child(key), number, NEGATIVE));
     }
 }
 
@@ -133,11 +134,11 @@ pub(crate) fn required_one_of(errs: &mut Errors, obj: &Value, key: &str, path: &
 
 /// The string at `key` is not empty.
 pub(crate) fn required(errs: &mut Errors, obj: &Value, key: &str, path: &Path) -> bool {
-    let missing = text(obj, key).is_empty();
-    if missing {
+    let is_missing = text(obj, key).is_empty();
+    if is_missing {
         errs.push(FieldError::required(path.child(key), ""));
     }
-    !missing
+    !is_missing
 }
 
 pub(crate) const IMMUTABLE: &str = "field is immutable";
@@ -186,14 +187,17 @@ pub(crate) fn local_non_reserved_path(errs: &mut Errors, target: &str, path: &Pa
 /// An integer or a percentage, not negative.
 pub(crate) fn int_or_percent(errs: &mut Errors, value: &Value, path: &Path) {
     match value {
-        Value::String(s) => {
-            if !s.strip_suffix('%').is_some_and(|n| !n.is_empty() && n.bytes().all(|c| c.is_ascii_digit())) {
-                errs.push(FieldError::invalid(path, s.clone(), "must be an integer or percentage (e.g '5%')"));
+        Value::String(text) => {
+            if !text
+                .strip_suffix('%')
+                .is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
+            {
+                errs.push(FieldError::invalid(path, text.clone(), "must be an integer or percentage (e.g '5%')"));
             }
         }
         other => {
-            if let Some(n) = other.as_i64().filter(|n| *n < 0) {
-                errs.push(FieldError::invalid(path, n, NEGATIVE));
+            if let Some(number) = other.as_i64().filter(|number| *number < 0) {
+                errs.push(FieldError::invalid(path, number, NEGATIVE));
             }
         }
     }
@@ -202,16 +206,16 @@ pub(crate) fn int_or_percent(errs: &mut Errors, value: &Value, path: &Path) {
 /// The numeric value. For a percentage, the number before `%`.
 pub(crate) fn int_or_percent_value(value: &Value) -> i64 {
     match value {
-        Value::String(s) => match s.strip_suffix('%') {
+        Value::String(text) => match text.strip_suffix('%') {
             Some(percent) => percent.parse::<u32>().map_or(0, i64::from),
-            None => s.parse().unwrap_or(0),
+            None => text.parse().unwrap_or(0),
         },
         other => other.as_i64().unwrap_or(0),
     }
 }
 
 pub(crate) fn not_more_than_100_percent(errs: &mut Errors, value: &Value, path: &Path) {
-    if value.as_str().is_some_and(|s| s.ends_with('%')) && int_or_percent_value(value) > 100 {
+    if value.as_str().is_some_and(|text| text.ends_with('%')) && int_or_percent_value(value) > 100 {
         errs.push(FieldError::invalid(path, value.clone(), "must not be greater than 100%"));
     }
 }
@@ -251,9 +255,9 @@ pub(crate) fn required_formatted(errs: &mut Errors, obj: &Value, key: &str, path
 
 /// The integer at `key`, if set, is within the range.
 pub(crate) fn in_range(errs: &mut Errors, obj: &Value, key: &str, path: &Path, range: RangeInclusive<i64>) {
-    if let Some(n) = int(obj, key).filter(|n| !range.contains(n)) {
+    if let Some(number) = int(obj, key).filter(|number| !range.contains(number)) {
         let detail = format!("must be between {} and {}, inclusive", range.start(), range.end());
-        errs.push(FieldError::invalid(path.child(key), n, detail));
+        errs.push(FieldError::invalid(path.child(key), number, detail));
     }
 }
 

@@ -101,10 +101,10 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
 pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {
-        let had = meta::finalizers(old);
+        let old_finalizers = meta::finalizers(old);
         let added: Vec<String> = meta::finalizers(new)
             .into_iter()
-            .filter(|f| !had.contains(f))
+            .filter(|finalizer| !old_finalizers.contains(finalizer))
             .map(skiff_objects::quote::go_quote)
             .collect();
         if !added.is_empty() {
@@ -119,7 +119,7 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         let before = meta::at(old, &["metadata", key]);
         let after = meta::at(new, &["metadata", key]);
-        let set = |v: Option<&Value>| v.filter(|v| !v.is_null() && v.as_str() != Some("")).cloned();
+        let set = |value: Option<&Value>| value.filter(|value| !value.is_null() && value.as_str() != Some("")).cloned();
         if set(before) != set(after) {
             errs.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
         }
@@ -131,9 +131,9 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
 }
 
 pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map>, path: &Path) {
-    let mut all: Vec<(&String, &Value)> = labels.into_iter().flatten().collect();
-    all.sort_by_key(|(key, _)| *key);
-    for (key, value) in all {
+    let mut sorted: Vec<(&String, &Value)> = labels.into_iter().flatten().collect();
+    sorted.sort_by_key(|(key, _)| *key);
+    for (key, value) in sorted {
         invalid_all(errs, path, key.clone(), names::qualified_name(key));
         let value = value.as_str().unwrap_or_default();
         invalid_all(errs, path, value, names::label_value(value));
@@ -142,9 +142,9 @@ pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map>, path: &Path) {
 
 pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map>, path: &Path) {
     let mut size = 0;
-    let mut all: Vec<(&String, &Value)> = annotations.into_iter().flatten().collect();
-    all.sort_by_key(|(key, _)| *key);
-    for (key, value) in all {
+    let mut sorted: Vec<(&String, &Value)> = annotations.into_iter().flatten().collect();
+    sorted.sort_by_key(|(key, _)| *key);
+    for (key, value) in sorted {
         invalid_all(errs, path, key.clone(), names::qualified_name(&key.to_lowercase()));
         size += key.len() + value.as_str().map_or(0, str::len);
     }
@@ -154,9 +154,9 @@ pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map>, path: &P
 }
 
 fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
-    let all = meta::owner_references(obj);
+    let owners = meta::owner_references(obj);
     let mut controller: Option<String> = None;
-    for owner in all {
+    for owner in owners {
         let (group, version) = split_api_version(text(owner, "apiVersion"));
         if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
             let detail = "version must not be empty";
@@ -179,7 +179,7 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
                     let detail = format!(
                         "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                     );
-                    invalid_among(errs, path, all, detail);
+                    invalid_among(errs, path, owners, detail);
                 }
                 None => controller = Some(name),
             }
@@ -188,23 +188,23 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
 }
 
 fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
-    let all = meta::finalizers(obj);
-    for name in &all {
+    let finalizers = meta::finalizers(obj);
+    for name in &finalizers {
         invalid_all(errs, path, *name, names::qualified_name(name));
     }
-    if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
+    if finalizers.contains(&"orphan") && finalizers.contains(&"foregroundDeletion") {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
-        errs.push(FieldError::invalid(path, skiff_json::json!(all), detail));
+        errs.push(FieldError::invalid(path, skiff_json::json!(finalizers), detail));
     }
 }
 
 fn finalizer_domains(errs: &mut Errors, obj: &Value) {
-    let all = meta::finalizers(obj);
+    let finalizers = meta::finalizers(obj);
     let path = Path::new("metadata.finalizers");
     let (group, _) = split_api_version(meta::api_version(obj));
     // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
     let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
-    for (i, name) in all.iter().enumerate().filter(|_| requires_domain) {
+    for (i, name) in finalizers.iter().enumerate().filter(|_| requires_domain) {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";
             errs.push(FieldError::invalid(path.index(i), *name, detail));

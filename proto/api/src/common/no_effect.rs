@@ -23,7 +23,7 @@ pub(crate) fn on_main_resource(found: &mut Vec<String>, subresource: &str, text:
 /// Adds warnings for the pod spec at path `at`.
 pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, at: &str) {
     let Some(spec) = spec else { return };
-    let is_set = |value: &Value, key: &str| value.get(key).is_some_and(|v| !v.is_null());
+    let is_set = |value: &Value, key: &str| value.get(key).is_some_and(|value| !value.is_null());
     for (i, volume) in meta::list_at(spec, &["volumes"]).iter().enumerate() {
         let unmounted = VOLUMES.iter().filter(|(source, _)| is_set(volume, source));
         found.extend(unmounted.map(|(source, text)| format!("{at}.volumes[{i}].{source}: {text}")));

@@ -78,7 +78,7 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     let Some(spec) = pod.get("spec") else { return };
     let path = format!("{at}spec");
 
-    for (key, _) in sorted(meta::map_at(spec, &["nodeSelector"])) {
+    for (key, _) in sorted_entries(meta::map_at(spec, &["nodeSelector"])) {
         if let Some((since, new)) = renamed_label(key) {
             out.push(format!("{path}.nodeSelector[{key}]: deprecated since {since}; use \"{new}\" instead"));
         }
@@ -100,19 +100,19 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     }
 
     for (i, volume) in meta::list_at(spec, &["volumes"]).iter().enumerate() {
-        for (kind, warning) in VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some_and(|v| !v.is_null())) {
+        for (kind, warning) in VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some_and(|spec| !spec.is_null())) {
             out.push(format!("{path}.volumes[{i}].{kind}: {warning}"));
         }
         let sources = meta::list_at(volume, &["projected", "sources"]);
-        let empty = |s: &Value| s.as_object().is_none_or(|m| m.values().all(Value::is_null));
-        if volume.get("projected").is_some_and(Value::is_object) && sources.iter().all(empty) {
+        let is_empty = |source: &Value| source.as_object().is_none_or(|members| members.values().all(Value::is_null));
+        if volume.get("projected").is_some_and(Value::is_object) && sources.iter().all(is_empty) {
             out.push(format!("volume {:?} (Projected) has no sources provided", meta::str_at(volume, &["name"])));
         }
     }
 
     containers(out, spec, &path);
     fractions(out, meta::map_at(spec, &["overhead"]), &format!("{path}.overhead"));
-    if meta::i64_at(spec, &["terminationGracePeriodSeconds"]).is_some_and(|s| s < 0) {
+    if meta::i64_at(spec, &["terminationGracePeriodSeconds"]).is_some_and(|seconds| seconds < 0) {
         out.push(format!(
             "{path}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"
         ));
@@ -120,7 +120,7 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
 }
 
 pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
-    for (key, _) in sorted(meta::annotations(pod)) {
+    for (key, _) in sorted_entries(meta::annotations(pod)) {
         let path = format!("{at}metadata.annotations[{key}]");
         if key == "seccomp.security.alpha.kubernetes.io/pod"
             || key.starts_with("container.seccomp.security.alpha.kubernetes.io/")
@@ -144,24 +144,24 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
             }
 
             let mut seen = HashSet::new();
-            for (j, env) in meta::list_at(container, &["env"]).iter().enumerate() {
+            for (nth, env) in meta::list_at(container, &["env"]).iter().enumerate() {
                 let name = meta::str_at(env, &["name"]);
                 // A value that references the previous definition does not hide it.
                 let builds_on = || meta::str_at(env, &["value"]).contains(&format!("$({name})"));
                 if !seen.insert(name) && !builds_on() {
                     out.push(format!(
-                        "{at}.env[{j}]: hides previous definition of {name:?}, which may be dropped when using apply"
+                        "{at}.env[{nth}]: hides previous definition of {name:?}, which may be dropped when using apply"
                     ));
                 }
             }
 
             // Where each number and protocol was first defined.
             let mut ports = HashMap::new();
-            for (j, port) in meta::list_at(container, &["ports"]).iter().enumerate() {
+            for (port_index, port) in meta::list_at(container, &["ports"]).iter().enumerate() {
                 let number = meta::i64_at(port, &["containerPort"]).unwrap_or(0);
-                let first = *ports.entry((number, meta::str_at(port, &["protocol"]))).or_insert(j);
-                if first != j {
-                    out.push(format!("{at}.ports[{j}]: duplicate port definition with {at}.ports[{first}]"));
+                let first = *ports.entry((number, meta::str_at(port, &["protocol"]))).or_insert(port_index);
+                if first != port_index {
+                    out.push(format!("{at}.ports[{port_index}]: duplicate port definition with {at}.ports[{first}]"));
                 }
             }
         }
@@ -170,17 +170,17 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
 
 /// Warns about fractional byte quantities.
 fn fractions(out: &mut Vec<String>, amounts: Option<&Map>, path: &str) {
-    for (name, value) in sorted(amounts) {
-        let counted = name == "memory" || name == "ephemeral-storage" || name.starts_with("hugepages-");
-        if counted && Quantity::from_value(value).is_some_and(|q| !q.is_integer()) {
+    for (name, value) in sorted_entries(amounts) {
+        let is_bytes = name == "memory" || name == "ephemeral-storage" || name.starts_with("hugepages-");
+        if is_bytes && Quantity::from_value(value).is_some_and(|quantity| !quantity.is_integer()) {
             let shown = value.as_str().map_or_else(|| value.to_string(), str::to_string);
             out.push(format!("{path}[{name}]: fractional byte value {shown:?} is invalid, must be an integer"));
         }
     }
 }
 
-fn sorted(map: Option<&Map>) -> Vec<(&String, &Value)> {
-    let mut all: Vec<_> = map.into_iter().flatten().collect();
-    all.sort_by_key(|(key, _)| *key);
-    all
+fn sorted_entries(map: Option<&Map>) -> Vec<(&String, &Value)> {
+    let mut sorted: Vec<_> = map.into_iter().flatten().collect();
+    sorted.sort_by_key(|(key, _)| *key);
+    sorted
 }

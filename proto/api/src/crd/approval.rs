@@ -22,7 +22,8 @@ impl Approval {
     /// Returns `None` if the group is not protected.
     pub fn of(definition: &Value) -> Option<Approval> {
         let group = meta::str_at(definition, &["spec", "group"]);
-        let is_below = |own: &str| group == own || group.strip_suffix(own).is_some_and(|rest| rest.ends_with('.'));
+        let is_below =
+            |domain: &str| group == domain || group.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
         if !["k8s.io", "kubernetes.io"].into_iter().any(is_below) {
             return None;
         }

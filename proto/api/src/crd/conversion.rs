@@ -63,18 +63,18 @@ impl Conversion {
         body: &[u8],
     ) -> Result<Vec<Value>, InvalidConversion> {
         let review: Value = skiff_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
-        let converted = self.converted(uid, review).map_err(|reason| format!("failed: {reason}"))?;
+        let converted = self.read_response(uid, review).map_err(|reason| format!("failed: {reason}"))?;
         if converted.len() != sent.len() {
             return Err(format!("returned {} objects, expected {}", converted.len(), sent.len()).into());
         }
         let checked = sent.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
-            let checked = checked(original, converted, desired);
+            let checked = check_converted(original, converted, desired);
             checked.map_err(|reason| format!("returned invalid converted object at index {index}: {reason}"))
         });
         Ok(checked.collect::<Result<_, String>>()?)
     }
 
-    fn converted(&self, uid: &str, mut review: Value) -> Result<Vec<Value>, String> {
+    fn read_response(&self, uid: &str, mut review: Value) -> Result<Vec<Value>, String> {
         check_review(&review, &api_version(GROUP, self.review_version), "ConversionReview")?;
         let response =
             review.get_mut("response").filter(|response| response.is_object()).ok_or("no response provided")?;
@@ -100,7 +100,7 @@ pub fn failed(object: &Value, reason: &str) -> String {
 }
 
 /// Validates a converted object and restores the original metadata. A webhook may change only labels and annotations.
-fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Value, String> {
+fn check_converted(original: &Value, mut converted: Value, desired: &str) -> Result<Value, String> {
     let found = meta::api_version(&converted);
     if found != desired {
         return Err(format!("invalid groupVersion (expected {desired}, received {found})"));
@@ -121,7 +121,9 @@ fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Valu
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     for key in ["labels", "annotations"] {
         match returned.get(key).filter(|map| !map.is_null()) {
-            None => drop(metadata.shift_remove(key)),
+            None => {
+                metadata.shift_remove(key);
+            }
             Some(map) => {
                 let map = map.as_object().ok_or_else(|| format!("invalid metadata.{key} in converted object"))?;
                 if metadata.get(key).and_then(Value::as_object) != Some(map) {

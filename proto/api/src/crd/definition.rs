@@ -209,7 +209,7 @@ impl Definition {
 
     /// Whether a condition is `True`.
     pub fn is(&self, condition: &str) -> bool {
-        self.status.conditions.iter().any(|c| c.type_ == condition && c.status == "True")
+        self.status.conditions.iter().any(|entry| entry.type_ == condition && entry.status == "True")
     }
 
     /// Whether both CRDs produce the same kinds, ignoring other status fields.

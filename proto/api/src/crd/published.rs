@@ -41,10 +41,14 @@ fn convert(schema: &mut Value, metadata: &Value, dialect: Dialect) {
     }
 
     for keyword in ["items", "additionalProperties"] {
-        keywords.get_mut(keyword).into_iter().for_each(|inner| convert(inner, metadata, dialect));
+        if let Some(inner) = keywords.get_mut(keyword) {
+            convert(inner, metadata, dialect);
+        }
     }
     let properties = keywords.get_mut("properties").and_then(Value::as_object_mut);
-    properties.into_iter().flat_map(|all| all.values_mut()).for_each(|inner| convert(inner, metadata, dialect));
+    for inner in properties.into_iter().flat_map(|properties| properties.values_mut()) {
+        convert(inner, metadata, dialect);
+    }
 
     if schema[EMBEDDED] == true && schema["type"] == "object" {
         add_object_fields(schema, metadata);
@@ -92,12 +96,17 @@ fn limit_to_v2(keywords: &mut Map) {
     let allows_null = |schema: Option<&Value>| schema.is_some_and(|schema| schema["nullable"] == true);
     let mut required = keywords.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     required.retain(|field| {
-        let property = keywords.get("properties").zip(field.as_str()).and_then(|(all, field)| all.get(field));
+        let property =
+            keywords.get("properties").zip(field.as_str()).and_then(|(properties, field)| properties.get(field));
         !allows_null(property) && !allows_null(keywords.get("additionalProperties"))
     });
     match required.is_empty() {
-        true => drop(keywords.shift_remove("required")),
-        false => drop(keywords.insert("required".into(), Value::Array(required))),
+        true => {
+            keywords.shift_remove("required");
+        }
+        false => {
+            keywords.insert("required".into(), Value::Array(required));
+        }
     }
 }
 
@@ -116,7 +125,9 @@ fn list_int_or_string_types(keywords: &mut Map) {
             all_of.insert(0, json!({"anyOf": types}));
             keywords.insert("allOf".into(), Value::Array(all_of));
         }
-        None => drop(keywords.insert("anyOf".into(), types)),
+        None => {
+            keywords.insert("anyOf".into(), types);
+        }
     }
 }
 

@@ -47,7 +47,9 @@ impl CustomColumn {
             ("string", Value::String(_)) => found.clone(),
             ("string", other) => other.to_string().into(),
             #[expect(clippy::cast_possible_truncation, reason = "truncates, as upstream does")]
-            ("integer", Value::Number(n)) => n.as_i64().or_else(|| n.as_f64().map(|n| n as i64)).into(),
+            ("integer", Value::Number(number)) => {
+                number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
+            }
             ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => found.clone(),
             ("date", Value::String(text)) => match meta::parse_time(text) {
                 Some(at) => human_duration(now.duration_since(at).as_secs()).into(),

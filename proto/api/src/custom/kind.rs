@@ -30,10 +30,11 @@ pub fn kinds(definition: &Definition) -> Vec<Kind> {
         return Vec::new();
     }
 
-    let storage = spec.versions.iter().find(|v| v.storage).map(|v| v.name.clone()).unwrap_or_default();
+    let storage =
+        spec.versions.iter().find(|version| version.storage).map(|version| version.name.clone()).unwrap_or_default();
     let hash = storage_version_hash(&spec.group, &storage, &names.kind);
     let versions = Arc::new(Versions::of(definition));
-    let mut served: Vec<&Version> = spec.versions.iter().filter(|v| v.served).collect();
+    let mut served: Vec<&Version> = spec.versions.iter().filter(|version| version.served).collect();
     served.sort_by_cached_key(|version| Reverse(priority(&version.name)));
 
     let of_version = |version: &Version| {
@@ -81,7 +82,10 @@ fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
         let (major, rest) = number(rest)?;
         let (stage, rest) = match rest {
             "" => return Some((3, major, 0)),
-            rest => rest.strip_prefix("beta").map(|r| (2, r)).or_else(|| rest.strip_prefix("alpha").map(|r| (1, r)))?,
+            rest => rest
+                .strip_prefix("beta")
+                .map(|suffix| (2, suffix))
+                .or_else(|| rest.strip_prefix("alpha").map(|suffix| (1, suffix)))?,
         };
         let (minor, rest) = number(rest)?;
         rest.is_empty().then_some((stage, major, minor))
@@ -94,7 +98,7 @@ fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
 
 /// Parses a leading number and returns the rest.
 fn number(text: &str) -> Option<(u64, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let end = text.find(|character: char| !character.is_ascii_digit()).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     Some((digits.parse().ok().filter(|_| !digits.starts_with('0'))?, rest))
 }

@@ -28,14 +28,16 @@ pub struct TakenNames {
 
 impl TakenNames {
     /// Collects the names in the group of `of`, excluding its own.
-    pub fn of<'a>(of: &Definition, all: impl IntoIterator<Item = &'a Definition>) -> TakenNames {
+    pub fn of<'a>(definition: &Definition, definitions: impl IntoIterator<Item = &'a Definition>) -> TakenNames {
         let mut others = TakenNames::default();
-        for own in kinds::builtin().served().iter().filter(|own| own.group == of.spec.group) {
-            others.resources.extend([&own.plural, &own.singular].into_iter().chain(&own.short_names).cloned());
-            others.kinds.extend([&own.kind, &own.list_kind].map(String::clone));
+        for builtin in kinds::builtin().served().iter().filter(|builtin| builtin.group == definition.spec.group) {
+            others
+                .resources
+                .extend([&builtin.plural, &builtin.singular].into_iter().chain(&builtin.short_names).cloned());
+            others.kinds.extend([&builtin.kind, &builtin.list_kind].map(String::clone));
         }
-        for other in all {
-            if other.spec.group == of.spec.group && other.metadata.name != of.metadata.name {
+        for other in definitions {
+            if other.spec.group == definition.spec.group && other.metadata.name != definition.metadata.name {
                 let Names { plural, singular, short_names, kind, list_kind, .. } = &other.status.accepted_names;
                 others.resources.extend([plural, singular].into_iter().chain(short_names).cloned());
                 others.kinds.extend([kind, list_kind].map(String::clone));
@@ -161,15 +163,22 @@ fn set(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, S
     if !conditions.is_array() {
         *conditions = json!([]);
     }
-    let all = conditions.as_array_mut().into_iter().flatten();
-    let known = all.into_iter().find(|c| c["type"] == type_);
-    let since = known.as_ref().filter(|c| c["status"] == value).map(|c| c["lastTransitionTime"].clone());
+    let existing = conditions.as_array_mut().into_iter().flatten();
+    let known = existing.into_iter().find(|condition| condition["type"] == type_);
+    let since = known
+        .as_ref()
+        .filter(|condition| condition["status"] == value)
+        .map(|condition| condition["lastTransitionTime"].clone());
     let since = since.unwrap_or_else(|| meta::format_time(now).into());
     let condition =
         json!({"type": type_, "status": value, "lastTransitionTime": since, "reason": reason, "message": message});
     match known {
         Some(known) => *known = condition,
-        None => conditions.as_array_mut().into_iter().for_each(|all| all.push(condition.clone())),
+        None => {
+            if let Some(list) = conditions.as_array_mut() {
+                list.push(condition.clone());
+            }
+        }
     }
 }
 

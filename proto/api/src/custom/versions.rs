@@ -55,7 +55,7 @@ impl Versions {
     /// Whether a field can be read from the stored object. With a conversion webhook, fields of other versions exist
     /// only after conversion.
     pub fn is_stored_field(&self, field: &str) -> bool {
-        self.conversion.is_none() || self.selectable_as_stored.iter().any(|own| own == field)
+        self.conversion.is_none() || self.selectable_as_stored.iter().any(|stored| stored == field)
     }
 
     /// The schema for an API version, or `None` if that version was removed.

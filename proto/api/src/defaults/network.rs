@@ -23,7 +23,7 @@ pub(crate) fn service(map: &mut Map) {
         each(spec, "ports", |port| {
             or(port, "protocol", "TCP");
             let target = port.get("targetPort");
-            if target.is_none_or(|t| *t == json!(0) || *t == json!(""))
+            if target.is_none_or(|target| *target == json!(0) || *target == json!(""))
                 && let Some(number) = port.get("port").cloned()
             {
                 port.insert("targetPort".into(), number);
@@ -32,8 +32,8 @@ pub(crate) fn service(map: &mut Map) {
 
         let kind = text(spec, "type").to_string();
         let has_node_ports = matches!(kind.as_str(), "NodePort" | "LoadBalancer");
-        let has_external_ips =
-            kind == "ClusterIP" && spec.get("externalIPs").and_then(Value::as_array).is_some_and(|l| !l.is_empty());
+        let has_external_ips = kind == "ClusterIP"
+            && spec.get("externalIPs").and_then(Value::as_array).is_some_and(|addresses| !addresses.is_empty());
         if has_node_ports || has_external_ips {
             or(spec, "externalTrafficPolicy", "Cluster");
         }
@@ -46,7 +46,7 @@ pub(crate) fn service(map: &mut Map) {
     });
 
     let is_load_balancer =
-        map.get("spec").is_some_and(|s| s.get("type").and_then(Value::as_str) == Some("LoadBalancer"));
+        map.get("spec").is_some_and(|spec| spec.get("type").and_then(Value::as_str) == Some("LoadBalancer"));
     if is_load_balancer {
         with(map, "status", |status| {
             with(status, "loadBalancer", |lb| {

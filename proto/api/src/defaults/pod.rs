@@ -55,14 +55,23 @@ fn host_port(port: &mut Map) {
 fn requests_from_limits(resources: &mut Map) {
     let Some(limits) = resources.get("limits").and_then(Value::as_object).cloned() else { return };
     or(resources, "requests", empty());
-    with(resources, "requests", |requests| limits.into_iter().for_each(|(name, limit)| or(requests, &name, limit)));
+    with(resources, "requests", |requests| {
+        for (name, limit) in limits {
+            or(requests, &name, limit);
+        }
+    });
 }
 
 /// `podIP` is the first of `podIPs`. A client may set either.
 fn pair_addresses(pod: &mut Map) {
     let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
     let single = text(status, "podIP").to_string();
-    let first = status.get("podIPs").and_then(|l| l.pointer("/0/ip")).and_then(Value::as_str).unwrap_or("").to_string();
+    let first = status
+        .get("podIPs")
+        .and_then(|addresses| addresses.pointer("/0/ip"))
+        .and_then(Value::as_str)
+        .unwrap_or("")
+        .to_string();
     if !single.is_empty() && single != first {
         status.insert("podIPs".into(), json!([{"ip": single}]));
     } else if single.is_empty() && !first.is_empty() {
@@ -202,14 +211,14 @@ pub(crate) fn pull_policy(image: &str) -> &'static str {
     let last = name.rsplit('/').next().unwrap_or(name);
 
     let is_component = |part: &str| {
-        let is_inner = |c: char| c.is_ascii_alphanumeric() || "._-:[]".contains(c);
-        part.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
+        let is_inner = |character: char| character.is_ascii_alphanumeric() || "._-:[]".contains(character);
+        part.starts_with(|character: char| character.is_ascii_alphanumeric() || character == '[')
             && !part.ends_with(['.', '_', '-', ':'])
             && part.chars().all(is_inner)
     };
     let is_well_formed = name.split('/').all(is_component);
     let repository_is_lower =
-        !name[..name.len() - last.len()].chars().skip_while(|c| *c != '/').any(char::is_uppercase)
+        !name[..name.len() - last.len()].chars().skip_while(|character| *character != '/').any(char::is_uppercase)
             && !last.split(':').next().unwrap_or_default().chars().any(char::is_uppercase);
 
     match last.rsplit_once(':') {

@@ -89,7 +89,7 @@ pub(crate) fn daemon_set(map: &mut Map) {
 
 /// A ReplicationController's selector and labels default to its template's labels.
 pub(crate) fn replication_controller(map: &mut Map) {
-    let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
+    let labels = map.get("spec").and_then(|spec| spec.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
         pod::template(spec);
         or(spec, "replicas", 1);
@@ -107,7 +107,7 @@ fn labels_from_template(map: &mut Map, labels: Option<Value>) {
 }
 
 pub(crate) fn job(map: &mut Map) {
-    let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
+    let labels = map.get("spec").and_then(|spec| spec.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
         pod::template(spec);
 
@@ -125,7 +125,9 @@ pub(crate) fn job(map: &mut Map) {
         let replace = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
         or(spec, "podReplacementPolicy", replace);
         with(spec, "podFailurePolicy", |policy| {
-            each(policy, "rules", |rule| each(rule, "onPodConditions", |c| or_unless_empty(c, "status", "True")));
+            each(policy, "rules", |rule| {
+                each(rule, "onPodConditions", |pattern| or_unless_empty(pattern, "status", "True"))
+            });
         });
     });
     labels_from_template(map, labels);
@@ -145,7 +147,7 @@ pub(crate) fn cron_job(map: &mut Map) {
                 pod::template(job);
                 with(job, "podFailurePolicy", |policy| {
                     each(policy, "rules", |rule| {
-                        each(rule, "onPodConditions", |c| or_unless_empty(c, "status", "True"))
+                        each(rule, "onPodConditions", |pattern| or_unless_empty(pattern, "status", "True"))
                     });
                 });
             });

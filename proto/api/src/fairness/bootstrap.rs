@@ -47,12 +47,12 @@ pub fn levels() -> Vec<Value> {
         let spec = limited(shares, lendable, json!({"type": "Queue", "queuing": queuing}));
         object("PriorityLevelConfiguration", name, spec)
     };
-    let mut all = vec![
+    let mut objects = vec![
         object("PriorityLevelConfiguration", "exempt", exempt),
         object("PriorityLevelConfiguration", "catch-all", limited(5, 0, json!({"type": "Reject"}))),
     ];
-    all.extend(LEVELS.into_iter().map(queued));
-    all
+    objects.extend(LEVELS.into_iter().map(queued));
+    objects
 }
 
 fn group(name: &str) -> Value {
@@ -83,7 +83,7 @@ fn everything() -> Rules {
 }
 
 fn schema(
-    (name, level, precedence, by): (&str, &str, u32, &str),
+    (name, level, precedence, distinguisher): (&str, &str, u32, &str),
     subjects: Vec<Value>,
     (resources, paths): Rules,
 ) -> Value {
@@ -96,8 +96,8 @@ fn schema(
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence, "rules": [rule],
     });
-    if !by.is_empty() {
-        spec["distinguisherMethod"] = json!({"type": by});
+    if !distinguisher.is_empty() {
+        spec["distinguisherMethod"] = json!({"type": distinguisher});
     }
     object("FlowSchema", name, spec)
 }

@@ -52,7 +52,7 @@ impl Classifier {
         let place = |schema: &FlowSchema| levels.iter().position(|(level, _)| level.name == schema.level);
         let mut schemas: Vec<_> =
             schemas.into_values().filter_map(|schema| place(&schema).map(|place| (schema, place))).collect();
-        schemas.sort_by(|(a, _), (b, _)| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
+        schemas.sort_by(|(left, _), (right, _)| (left.precedence, &left.name).cmp(&(right.precedence, &right.name)));
         Classifier { schemas, levels }
     }
 

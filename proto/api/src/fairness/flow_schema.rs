@@ -71,7 +71,7 @@ fn texts(value: &Value, key: &str) -> Vec<String> {
     meta::list_at(value, &[key]).iter().filter_map(Value::as_str).map(String::from).collect()
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
+fn is_listed(list: &[String], wanted: &str) -> bool {
     list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
@@ -153,7 +153,9 @@ impl Subject {
             Subject::Group(name) => name == "*" || request.groups.iter().any(|group| group == name),
             Subject::Account { namespace, name } => {
                 let account = request.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
-                account.is_some_and(|(of, called)| of == namespace && (name == "*" || name == called))
+                account.is_some_and(|(account_namespace, account_name)| {
+                    account_namespace == namespace && (name == "*" || name == account_name)
+                })
             }
         }
     }
@@ -166,10 +168,14 @@ impl Resources {
             Some((resource, subresource)) => resource == request.resource && subresource == request.subresource,
             None => pattern == request.resource && request.subresource.is_empty(),
         };
-        has(&self.verbs, request.verb)
-            && has(&self.groups, request.group)
+        is_listed(&self.verbs, request.verb)
+            && is_listed(&self.groups, request.group)
             && self.resources.iter().any(named)
-            && if request.namespace.is_empty() { self.with_cluster } else { has(&self.namespaces, request.namespace) }
+            && if request.namespace.is_empty() {
+                self.with_cluster
+            } else {
+                is_listed(&self.namespaces, request.namespace)
+            }
     }
 }
 
@@ -181,6 +187,6 @@ impl Paths {
             let parent = parent.strip_suffix('/').unwrap_or(parent);
             rule == "*" || rule == path || path.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
         };
-        has(&self.verbs, verb) && self.paths.iter().any(covers)
+        is_listed(&self.verbs, verb) && self.paths.iter().any(covers)
     }
 }

@@ -70,21 +70,22 @@ impl PriorityLevel {
     /// The level's limits, given the server's `seats` and the total `shares` of all levels. `None` if the level is
     /// exempt.
     pub fn limits(&self, seats: u32, shares: u64) -> Option<Limits> {
-        let own = self.limited?;
-        let part = |of: u64, number: u64, total: u64| u32::try_from(of.saturating_mul(number).div_ceil(total.max(1)));
-        let nominal = part(seats.into(), own.shares.into(), shares).unwrap_or(u32::MAX);
+        let limited = self.limited?;
+        let part =
+            |seats: u64, number: u64, total: u64| u32::try_from(seats.saturating_mul(number).div_ceil(total.max(1)));
+        let nominal = part(seats.into(), limited.shares.into(), shares).unwrap_or(u32::MAX);
         let percent = |percent: u32| {
             let rounded = (u64::from(nominal) * u64::from(percent) + 50) / 100;
             u32::try_from(rounded).unwrap_or(u32::MAX)
         };
-        let borrows = own.borrowing_percent_max.map_or(u32::MAX, percent);
+        let borrows = limited.borrowing_percent_max.map_or(u32::MAX, percent);
         Some(Limits {
             nominal,
-            reserved: nominal - percent(own.lendable_percent).min(nominal),
+            reserved: nominal - percent(limited.lendable_percent).min(nominal),
             max: nominal.saturating_add(borrows),
-            queues: own.queues,
-            hand_size: own.hand_size,
-            queue_length_max: own.queue_length_max,
+            queues: limited.queues,
+            hand_size: limited.hand_size,
+            queue_length_max: limited.queue_length_max,
         })
     }
 }

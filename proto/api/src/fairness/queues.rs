@@ -46,7 +46,9 @@ fn hand(flow: u64, queues: u32, hand: u32) -> Vec<usize> {
         // The index counts only queues that are not selected yet.
         let mut taken = dealt.clone();
         taken.sort_unstable();
-        taken.into_iter().for_each(|other| card += usize::from(other <= card));
+        for other in taken {
+            card += usize::from(other <= card);
+        }
         dealt.push(card);
     }
     dealt

@@ -61,10 +61,10 @@ impl<W> Seats<W> {
 
         for (name, limits) in levels {
             let is_free = |state: &LevelState<W>| state.taken == 0 && state.queues.waiting() == 0;
-            let same = self.levels.iter().position(|state| state.name == name);
+            let existing = self.levels.iter().position(|state| state.name == name);
             let unused =
                 |(at, state): (usize, &LevelState<W>)| (is_free(state) && !self.places.contains(&at)).then_some(at);
-            let place = match same.or_else(|| self.levels.iter().enumerate().find_map(unused)) {
+            let place = match existing.or_else(|| self.levels.iter().enumerate().find_map(unused)) {
                 Some(place) => place,
                 None => {
                     self.levels.push(LevelState { name: String::new(), limits, taken: 0, queues: Queues::default() });
@@ -84,8 +84,8 @@ impl<W> Seats<W> {
     /// Takes a seat if one is free and no request is queued.
     pub fn take(&mut self, level: usize) -> Option<Seat> {
         let level = *self.places.get(level)?;
-        let free = self.levels[level].queues.waiting() == 0 && self.has_capacity(level);
-        free.then(|| {
+        let is_free = self.levels[level].queues.waiting() == 0 && self.has_capacity(level);
+        is_free.then(|| {
             self.levels[level].taken += 1;
             Seat { level, queue: None }
         })
@@ -123,9 +123,9 @@ impl<W> Seats<W> {
         if *taken < limits.reserved {
             return true;
         }
-        let all: u64 = self.levels.iter().map(|state| u64::from(state.limits.nominal)).sum();
+        let total_seats: u64 = self.levels.iter().map(|state| u64::from(state.limits.nominal)).sum();
         let needed: u64 = self.levels.iter().map(|state| u64::from(state.taken.max(state.limits.reserved))).sum();
-        *taken < limits.max && needed < all
+        *taken < limits.max && needed < total_seats
     }
 
     /// Assigns free seats to queued requests, starting with the level that uses the least of its share.

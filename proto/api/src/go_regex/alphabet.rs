@@ -26,7 +26,8 @@ impl Alphabet {
         let mut sets = BTreeSet::new();
         collect_sets(pattern, &mut sets);
         let bounds = sets.iter().flatten().flat_map(|(start, end)| [*start, *end]).chain([0x80, 0xE000]);
-        let starts: BTreeSet<char> = bounds.filter_map(char::from_u32).filter(|c| !c.is_ascii()).collect();
+        let starts: BTreeSet<char> =
+            bounds.filter_map(char::from_u32).filter(|character| !character.is_ascii()).collect();
         if sets.len().saturating_mul(starts.len()) > WORK_MAX {
             return None;
         }
@@ -34,22 +35,22 @@ impl Alphabet {
         let mut by_membership: HashMap<Vec<bool>, char> = HashMap::new();
         let interval = |start: char| {
             let code = u32::from(start);
-            let has =
+            let contains_start =
                 |set: &Set| set.get(set.partition_point(|range| range.1 <= code)).is_some_and(|range| range.0 <= code);
-            (start, *by_membership.entry(sets.iter().map(has).collect()).or_insert(start))
+            (start, *by_membership.entry(sets.iter().map(contains_start).collect()).or_insert(start))
         };
         let intervals = starts.into_iter().map(interval).collect();
 
-        let single = by_membership.into_values().map(|c| ClassUnicodeRange::new(c, c));
+        let single = by_membership.into_values().map(|character| ClassUnicodeRange::new(character, character));
         Some(Alphabet {
             intervals,
             representatives: ClassUnicode::new(single.chain([ClassUnicodeRange::new('\0', '\x7f')])),
         })
     }
 
-    pub fn representative(&self, c: char) -> char {
-        let after = self.intervals.partition_point(|(start, _)| *start <= c);
-        after.checked_sub(1).map_or(c, |at| self.intervals[at].1)
+    pub fn representative(&self, character: char) -> char {
+        let after = self.intervals.partition_point(|(start, _)| *start <= character);
+        after.checked_sub(1).map_or(character, |at| self.intervals[at].1)
     }
 
     /// Rewrites the pattern over representatives, without capture groups. A literal is a singleton set, so it
@@ -79,8 +80,16 @@ fn collect_sets(pattern: &Hir, sets: &mut BTreeSet<Set>) {
         }
         HirKind::Literal(literal) => {
             let text = String::from_utf8_lossy(&literal.0);
-            sets.extend(text.chars().filter(|c| !c.is_ascii()).map(|c| vec![(c.into(), u32::from(c) + 1)]));
+            sets.extend(
+                text.chars()
+                    .filter(|character| !character.is_ascii())
+                    .map(|character| vec![(character.into(), u32::from(character) + 1)]),
+            );
         }
-        kind => kind.subs().iter().for_each(|part| collect_sets(part, sets)),
+        kind => {
+            for part in kind.subs() {
+                collect_sets(part, sets);
+            }
+        }
     }
 }

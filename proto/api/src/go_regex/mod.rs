@@ -73,7 +73,9 @@ impl GoRegex {
 
     fn rewrite<'t>(&self, text: &'t str) -> Cow<'t, str> {
         match &self.alphabet {
-            Some(alphabet) if !text.is_ascii() => text.chars().map(|c| alphabet.representative(c)).collect(),
+            Some(alphabet) if !text.is_ascii() => {
+                text.chars().map(|character| alphabet.representative(character)).collect()
+            }
             _ => Cow::Borrowed(text),
         }
     }

@@ -53,9 +53,9 @@ fn eat(rest: &mut &str, prefix: &str) -> bool {
 }
 
 fn next(rest: &mut &str) -> Option<char> {
-    let c = rest.chars().next()?;
-    *rest = &rest[c.len_utf8()..];
-    Some(c)
+    let character = rest.chars().next()?;
+    *rest = &rest[character.len_utf8()..];
+    Some(character)
 }
 
 /// The text after the leading characters that satisfy `accepts`, of which there must be one.
@@ -65,14 +65,14 @@ fn after_some(text: &str, accepts: impl Fn(char) -> bool) -> Option<&str> {
 
 fn after_group_name(text: &str) -> Option<&str> {
     let name = text.strip_prefix("(?P<").or_else(|| text.strip_prefix("(?<"))?;
-    after_some(name, |c| c.is_ascii_alphanumeric() || c == '_')?.strip_prefix('>')
+    after_some(name, |character| character.is_ascii_alphanumeric() || character == '_')?.strip_prefix('>')
 }
 
 /// Whether the text starts with `n}`, `n,}` or `n,m}`, without leading zeros.
 fn is_repetition(text: &str) -> bool {
     let after_number = |text| match str::strip_prefix(text, '0') {
         Some(after) => Some(after),
-        None => after_some(text, |c| c.is_ascii_digit()),
+        None => after_some(text, |character| character.is_ascii_digit()),
     };
     let Some(mut rest) = after_number(text) else { return false };
     if eat(&mut rest, ",") {
@@ -89,8 +89,9 @@ fn class(rest: &mut &str, out: &mut String) {
     while is_first || !eat(rest, "]") {
         is_first = false;
 
-        let after_name =
-            rest.strip_prefix("[:").and_then(|name| after_some(name, |c| c.is_ascii_lowercase() || c == '^'));
+        let after_name = rest
+            .strip_prefix("[:")
+            .and_then(|name| after_some(name, |character| character.is_ascii_lowercase() || character == '^'));
         if let Some(after) = after_name.and_then(|after| after.strip_prefix(":]")) {
             out.push_str(&rest[..rest.len() - after.len()]);
             *rest = after;
@@ -101,7 +102,9 @@ fn class(rest: &mut &str, out: &mut String) {
             Some(Atom::Class(class)) => out.push_str(&class),
             Some(Atom::Code(low)) if !rest.starts_with("-]") && eat(rest, "-") => match atom(rest) {
                 Some(Atom::Code(high)) => range(low, high, false, out),
-                Some(Atom::Class(class)) => drop(write!(out, r"\x{{{low:X}}}-{class}")),
+                Some(Atom::Class(class)) => {
+                    let _ = write!(out, r"\x{{{low:X}}}-{class}");
+                }
                 None => return,
             },
             Some(Atom::Code(code)) => range(code, code, false, out),
@@ -124,29 +127,29 @@ fn range(low: u32, high: u32, alone: bool, out: &mut String) {
 
 /// Reads one character or escape.
 fn atom(rest: &mut &str) -> Option<Atom> {
-    let c = next(rest)?;
-    if c != '\\' {
-        return Some(Atom::Code(c.into()));
+    let character = next(rest)?;
+    if character != '\\' {
+        return Some(Atom::Code(character.into()));
     }
     if let Some(code) = numeric_escape(rest) {
         return Some(Atom::Code(code));
     }
 
-    let Some(c) = next(rest) else { return Some(Atom::Class("\\".into())) };
-    let perl = |class: &str| Atom::Class(format!("[{}{class}]", if c.is_uppercase() { "^" } else { "" }));
-    Some(match c {
+    let Some(character) = next(rest) else { return Some(Atom::Class("\\".into())) };
+    let perl = |class: &str| Atom::Class(format!("[{}{class}]", if character.is_uppercase() { "^" } else { "" }));
+    Some(match character {
         'd' | 'D' => perl("0-9"),
         'w' | 'W' => perl("0-9A-Za-z_"),
         's' | 'S' => perl(r"\t\n\f\r "),
-        'p' | 'P' => Atom::Class(unicode_class(rest, c == 'P')),
+        'p' | 'P' => Atom::Class(unicode_class(rest, character == 'P')),
         'a' => Atom::Code(7),
         't' => Atom::Code(9),
         'n' => Atom::Code(10),
         'v' => Atom::Code(11),
         'f' => Atom::Code(12),
         'r' => Atom::Code(13),
-        c if c.is_ascii() && !c.is_ascii_alphanumeric() => Atom::Code(c.into()),
-        c => Atom::Class(format!("\\{c}")),
+        character if character.is_ascii() && !character.is_ascii_alphanumeric() => Atom::Code(character.into()),
+        character => Atom::Class(format!("\\{character}")),
     })
 }
 
@@ -157,7 +160,7 @@ fn numeric_escape(rest: &mut &str) -> Option<u32> {
     let (digits, radix, after) = if octal > 1 || text.starts_with('0') {
         (&text[..octal], 8, &text[octal..])
     } else if let Some(braced) = text.strip_prefix("x{").or_else(|| text.strip_prefix("u{")) {
-        let after = after_some(braced, |c| c.is_ascii_hexdigit())?;
+        let after = after_some(braced, |character| character.is_ascii_hexdigit())?;
         (&braced[..braced.len() - after.len()], 16, after.strip_prefix('}')?)
     } else {
         let length = [("x", 2), ("u", 4)].into_iter().find(|(letter, _)| text.starts_with(letter))?.1;

@@ -17,7 +17,7 @@ pub(crate) const RW: &str = "get,patch,update";
 pub(crate) const PROXY: &str = "create,delete,get,patch,update";
 
 fn list(text: &str) -> Vec<String> {
-    text.split(',').filter(|t| !t.is_empty()).map(str::to_string).collect()
+    text.split(',').filter(|part| !part.is_empty()).map(str::to_string).collect()
 }
 
 fn plural_of(singular: &str) -> String {

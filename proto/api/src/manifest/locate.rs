@@ -46,7 +46,7 @@ pub fn line_of(text: &str, path: &str) -> Option<usize> {
         .lines()
         .enumerate()
         .map(|(number, line)| Line { number, indent: line.len() - line.trim_start().len(), text: line.trim() })
-        .filter(|l| !l.text.is_empty() && !l.text.starts_with('#'))
+        .filter(|line| !line.text.is_empty() && !line.text.starts_with('#'))
         .collect();
     let mut found = None;
     for part in parts(path) {
@@ -61,19 +61,20 @@ pub fn line_of(text: &str, path: &str) -> Option<usize> {
 fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>, Vec<Line<'t>>)> {
     let indent = scope.first()?.indent;
     let at = match part {
-        PathSegment::Key(key) => scope.iter().position(|l| l.indent == indent && is_key(l.text, key))?,
+        PathSegment::Key(key) => scope.iter().position(|line| line.indent == indent && is_key(line.text, key))?,
         PathSegment::Index(index) => {
-            let mut items = scope.iter().enumerate().filter(|(_, l)| l.indent == indent && l.text.starts_with('-'));
+            let mut items =
+                scope.iter().enumerate().filter(|(_, line)| line.indent == indent && line.text.starts_with('-'));
             items.nth(*index)?.0
         }
         PathSegment::Item(key, value) => {
-            let has_pair = |l: &Line<'_>| {
-                let pair = l.text.trim_start_matches('-').trim_start();
+            let has_pair = |line: &Line<'_>| {
+                let pair = line.text.trim_start_matches('-').trim_start();
                 let actual = pair.split_once(':').map_or("", |(_, actual)| actual.trim().trim_matches(['"', '\'']));
                 is_key(pair, key) && actual == value
             };
             let line = scope.iter().position(has_pair)?;
-            scope[..=line].iter().rposition(|l| l.indent == indent && l.text.starts_with('-'))?
+            scope[..=line].iter().rposition(|line| line.indent == indent && line.text.starts_with('-'))?
         }
     };
 
@@ -103,7 +104,7 @@ fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>
 
 fn is_key(line: &str, key: &str) -> bool {
     let rest = line.strip_prefix(key).or_else(|| line.strip_prefix(&format!("\"{key}\"")));
-    rest.is_some_and(|r| r == ":" || r.starts_with(": "))
+    rest.is_some_and(|rest| rest == ":" || rest.starts_with(": "))
 }
 
 /// Splits an error Status into (field, message) pairs. The field is empty if unknown.
@@ -121,9 +122,9 @@ pub fn field_errors(status: &skiff_json::Value) -> Vec<(String, String)> {
     }
 
     let causes = status["details"]["causes"].as_array().into_iter().flatten();
-    let cause = |c: &skiff_json::Value| {
-        let field = c["field"].as_str().filter(|f| !f.is_empty())?;
-        let detail = c["message"].as_str()?;
+    let cause = |cause: &skiff_json::Value| {
+        let field = cause["field"].as_str().filter(|field| !field.is_empty())?;
+        let detail = cause["message"].as_str()?;
         Some((field.to_owned(), format!("{field}: {detail}")))
     };
     let fields: Vec<_> = causes.filter_map(cause).collect();

@@ -46,7 +46,7 @@ impl Document {
 
 /// Returns the 0-based index of the first line that is neither blank nor a comment.
 fn first_line(text: &str) -> usize {
-    text.lines().position(|l| !l.trim().is_empty() && !l.trim_start().starts_with('#')).unwrap_or(0)
+    text.lines().position(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#')).unwrap_or(0)
 }
 
 /// Parses YAML or JSON into documents, expanding lists and skipping empty documents. An invalid document yields a
@@ -65,16 +65,17 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
     let mut found = Vec::new();
     let text = skiff_types::invisible::normalize_line_ends(text);
     for (line, text) in split(text.trim_start_matches('\u{feff}')).into_iter().flat_map(split_json) {
-        if text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
+        if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
             continue;
         }
         let read = |duplicate_keys: DuplicateKeyPolicy| {
             let options = skiff_objects::yaml::options(duplicate_keys);
             serde_yaml::from_str_with_options::<Value>(&text, options)
         };
-        let line_in_file =
-            |error: &serde_yaml::Error| line + error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
-        let has_two_kinds = text.lines().filter(|l| l.starts_with("kind:")).count() > 1;
+        let line_in_file = |error: &serde_yaml::Error| {
+            line + error.location().map_or(0, |location| (location.line() as usize).saturating_sub(1))
+        };
+        let has_two_kinds = text.lines().filter(|line| line.starts_with("kind:")).count() > 1;
         let mut parsed = read(DuplicateKeyPolicy::Error);
         let mut warning = None;
         if let Some(error) = parsed.as_ref().err().filter(|_| is_lenient && !has_two_kinds) {

@@ -24,7 +24,7 @@ pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, Status> {
 /// Like [`json_patch`], but returns the upstream message for an operation that does not apply. Webhook authors search
 /// for those messages.
 pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, String>, Status> {
-    let parsed: Value = skiff_json::from_slice(patch).map_err(|e| undecodable_body(&e))?;
+    let parsed: Value = skiff_json::from_slice(patch).map_err(|error| undecodable_body(&error))?;
     let operations = match parsed {
         Value::Array(operations) => operations,
         Value::Null => Vec::new(),
@@ -154,26 +154,31 @@ fn apply_operation(doc: &mut Value, operation: &Value) -> Option<()> {
         }
         "test" => {
             let want = value();
-            let same = match find(doc, path) {
+            let is_equal = match find(doc, path) {
                 Some(found) => same_value(found, &want),
                 // A missing member equals null if its parent exists.
                 None => want.is_null() && parent(doc, path).is_some(),
             };
-            same.then_some(())
+            is_equal.then_some(())
         }
         _ => None,
     }
 }
 
 /// Numbers compare by value: `1` equals `1.0`. Two integers compare exactly, also beyond 2^53.
-pub(crate) fn same_value(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(x), Value::Number(y)) => x == y || x.is_f64() != y.is_f64() && x.as_f64() == y.as_f64(),
-        (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(x, y)| same_value(x, y)),
-        (Value::Object(x), Value::Object(y)) => {
-            x.len() == y.len() && x.iter().all(|(k, v)| y.get(k).is_some_and(|w| same_value(v, w)))
+pub(crate) fn same_value(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Number(left), Value::Number(right)) => {
+            left == right || left.is_f64() != right.is_f64() && left.as_f64() == right.as_f64()
         }
-        _ => a == b,
+        (Value::Array(left), Value::Array(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| same_value(left, right))
+        }
+        (Value::Object(left), Value::Object(right)) => {
+            left.len() == right.len()
+                && left.iter().all(|(key, value)| right.get(key).is_some_and(|other| same_value(value, other)))
+        }
+        _ => left == right,
     }
 }
 
@@ -199,14 +204,17 @@ fn step<'a>(value: &'a Value, token: &str) -> Option<&'a Value> {
 
 /// An index into a list; negative ones count from the end.
 fn index(token: &str, len: usize) -> Option<usize> {
-    let n: i64 = token.parse().ok()?;
-    let at = if n < 0 { n + len as i64 } else { n };
+    let index: i64 = token.parse().ok()?;
+    let at = if index < 0 { index + len as i64 } else { index };
     usize::try_from(at).ok().filter(|i| *i < len)
 }
 
 fn parent<'a>(doc: &'a Value, path: &str) -> Option<&'a Value> {
     let (tokens, _) = split(path)?;
-    tokens.iter().try_fold(doc, |v, t| step(v, t)).filter(|v| v.is_object() || v.is_array())
+    tokens
+        .iter()
+        .try_fold(doc, |parent, token| step(parent, token))
+        .filter(|value| value.is_object() || value.is_array())
 }
 
 fn find<'a>(doc: &'a Value, path: &str) -> Option<&'a Value> {
@@ -234,8 +242,8 @@ fn add(doc: &mut Value, path: &str, value: Value) -> Option<()> {
         Value::Object(map) => insert(map, last, value),
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
-            let n: i64 = last.parse().ok()?;
-            let at = if n < 0 { n + items.len() as i64 + 1 } else { n };
+            let index: i64 = last.parse().ok()?;
+            let at = if index < 0 { index + items.len() as i64 + 1 } else { index };
             let at = usize::try_from(at).ok().filter(|at| *at <= items.len())?;
             items.insert(at, value);
         }

@@ -58,7 +58,7 @@ pub fn strategic(schema: &TypeDef, doc: &Value, patch: &Value) -> Result<Value, 
 
 /// Parses the body of a merge or strategic merge patch.
 pub fn decode(body: &[u8]) -> Result<Value, Status> {
-    skiff_json::from_slice(body).map_err(|e| undecodable_body(&e))
+    skiff_json::from_slice(body).map_err(|error| undecodable_body(&error))
 }
 
 /// The error for a patch that does not apply, such as a missing path or a failed test.

@@ -43,7 +43,7 @@ impl<'a> MemberSchema<'a> {
 
     fn member(self, key: &str) -> Option<&'a Shape> {
         match self {
-            MemberSchema::Type(def) => def.field(key).map(|f| &f.shape),
+            MemberSchema::Type(def) => def.field(key).map(|field| &field.shape),
             MemberSchema::Members(shape) => Some(shape),
             MemberSchema::Unknown => None,
         }
@@ -51,7 +51,7 @@ impl<'a> MemberSchema<'a> {
 
     /// Whether a member is replaced instead of merged.
     fn replaces(self, key: &str) -> bool {
-        matches!(self, MemberSchema::Type(def) if def.field(key).is_some_and(|f| f.replaces))
+        matches!(self, MemberSchema::Type(def) if def.field(key).is_some_and(|field| field.replaces))
     }
 }
 
@@ -62,16 +62,16 @@ pub(super) fn merge_map(map: &mut Map, patch: &Map, def: Option<&TypeDef>) -> Re
 
 fn merge_with_schema(map: &mut Map, patch: &Map, schema: MemberSchema) -> Result<(), Status> {
     match patch.get(DIRECTIVE) {
-        Some(Value::String(s)) if s == "replace" => {
+        Some(Value::String(directive)) if directive == "replace" => {
             *map = patch.clone();
             map.shift_remove(DIRECTIVE);
             return Ok(());
         }
-        Some(Value::String(s)) if s == "delete" => {
+        Some(Value::String(directive)) if directive == "delete" => {
             map.clear();
             return Ok(());
         }
-        Some(Value::String(s)) if s == "merge" => {}
+        Some(Value::String(directive)) if directive == "merge" => {}
         Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
         None => {}
     }
@@ -117,8 +117,8 @@ fn merge_member(map: &mut Map, key: &str, value: &Value, schema: MemberSchema) -
             Ok(())
         }
         _ => {
-            if let Some(plain) = without_directives(value) {
-                map.insert(key.to_string(), plain);
+            if let Some(stripped) = without_directives(value) {
+                map.insert(key.to_string(), stripped);
             } else {
                 map.shift_remove(key);
             }
@@ -142,16 +142,20 @@ fn without_directives(value: &Value) -> Option<Value> {
                     || key.starts_with(DELETE_FROM);
                 if !is_directive
                     && !member.is_null()
-                    && let Some(plain) = without_directives(member)
+                    && let Some(stripped) = without_directives(member)
                 {
-                    out.insert(key.clone(), plain);
+                    out.insert(key.clone(), stripped);
                 }
             }
             Some(Value::Object(out))
         }
         Value::Array(items) => {
-            let replaced = |i: &Value| i.as_object().is_some_and(|m| m.len() == 1 && m.contains_key(DIRECTIVE));
-            Some(Value::Array(items.iter().filter(|i| !replaced(i)).filter_map(without_directives).collect()))
+            let is_replace_directive = |item: &Value| {
+                item.as_object().is_some_and(|members| members.len() == 1 && members.contains_key(DIRECTIVE))
+            };
+            Some(Value::Array(
+                items.iter().filter(|i| !is_replace_directive(i)).filter_map(without_directives).collect(),
+            ))
         }
         other => Some(other.clone()),
     }
@@ -161,9 +165,9 @@ fn retain_keys(map: &mut Map, patch: &Map) -> Result<(), Status> {
     let Some(list) = patch.get(RETAIN_KEYS) else { return Ok(()) };
     let bad = || Status::bad_request("invalid patch format of retainKeys");
     let keep: HashSet<&str> = list.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
-    let stray =
+    let has_stray =
         |(key, value): (&String, &Value)| !key.starts_with('$') && !value.is_null() && !keep.contains(&key.as_str());
-    if patch.iter().any(stray) {
+    if patch.iter().any(has_stray) {
         return Err(bad());
     }
     map.retain(|key, _| keep.contains(&key.as_str()));
@@ -221,12 +225,12 @@ fn merge_list(current: &[Value], patch: &[Value], shape: Option<&Shape>) -> Resu
                 }
             }
 
-            Ok(in_order(merged, &named, &keys_of(current, key), |v| v.get(key.as_ref())))
+            Ok(in_order(merged, &named, &keys_of(current, key), |item| item.get(key.as_ref())))
         }
         Some(_) => {
             let mut seen: HashSet<&Value> = current.iter().collect();
             let merged = current.iter().chain(patch.iter().filter(|item| seen.insert(item))).cloned().collect();
-            Ok(in_order(merged, patch, current, |v| Some(v)))
+            Ok(in_order(merged, patch, current, |item| Some(item)))
         }
     }
 }
@@ -255,7 +259,7 @@ fn merge_ordered(
     let current = current.unwrap_or_default();
     let ordered = match strategy(shape) {
         Some((ListMerge::Key(key), _)) => {
-            let named: Vec<Value> = order.iter().map(|o| key_of(o, key)).collect::<Result<_, _>>()?;
+            let named: Vec<Value> = order.iter().map(|item| key_of(item, key)).collect::<Result<_, _>>()?;
             let places = positions_of(&named);
             let fits = |item: &Value| {
                 item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| places.contains_key(id))
@@ -263,9 +267,9 @@ fn merge_ordered(
             if !patch.into_iter().flatten().all(fits) {
                 return Err(out_of_order(patch, order, list));
             }
-            in_order(merged, &named, &keys_of(&current, key), |v| v.get(key.as_ref()))
+            in_order(merged, &named, &keys_of(&current, key), |item| item.get(key.as_ref()))
         }
-        _ => in_order(merged, order, &current, |v| Some(v)),
+        _ => in_order(merged, order, &current, |item| Some(item)),
     };
 
     map.insert(list.to_string(), Value::Array(ordered));
@@ -276,7 +280,7 @@ fn out_of_order(want: Option<&Vec<Value>>, order: &[Value], list: &str) -> Statu
     let shown = |items: &[Value]| Value::Array(items.to_vec()).to_string();
     Status::generic(format!(
         "The order in patch list:\n{}\n doesn't match {SET_ORDER}{list} list:\n{}\n",
-        shown(want.map_or(&[], |w| w)),
+        shown(want.map_or(&[], |items| items)),
         shown(order)
     ))
 }
@@ -297,11 +301,11 @@ fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Op
     for item in want {
         match item.get(DIRECTIVE) {
             None => {}
-            Some(Value::String(s)) if s == "replace" => return Ok(None),
-            Some(Value::String(s)) if s == "delete" => {
+            Some(Value::String(directive)) if directive == "replace" => return Ok(None),
+            Some(Value::String(directive)) if directive == "delete" => {
                 deleted.insert(key_of(item, key)?);
             }
-            Some(Value::String(s)) if s == "merge" => {
+            Some(Value::String(directive)) if directive == "merge" => {
                 return Err(Status::generic("merging list cannot yet be specified in the patch"));
             }
             Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
@@ -340,7 +344,7 @@ fn in_order(
     let mut others = others.into_iter().peekable();
     while let (Some(other), Some(name)) = (others.peek(), named.peek()) {
         let other_first = match (position(server_order, other), position(server_order, name)) {
-            (Some(a), Some(b)) => a < b,
+            (Some(left_position), Some(right_position)) => left_position < right_position,
             _ => false,
         };
         out.extend(if other_first { others.next() } else { named.next() });

@@ -88,11 +88,11 @@ impl Kind {
     }
 
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
-        self.subresources.iter().find(|s| s.name == name)
+        self.subresources.iter().find(|subresource| subresource.name == name)
     }
 
     pub fn has_verb(&self, verb: &str) -> bool {
-        self.verbs.iter().any(|v| v == verb)
+        self.verbs.iter().any(|supported| supported == verb)
     }
 
     /// Whether the kind has a `status` subresource, in which case ordinary writes do not change the status.

@@ -72,29 +72,30 @@ impl Registry {
     fn of(kinds: impl IntoIterator<Item = Arc<Kind>>) -> Registry {
         let mut version_order: HashMap<(String, String), usize> = HashMap::new();
         let mut known: HashMap<Name, usize> = HashMap::new();
-        let mut all: Vec<Arc<Kind>> = Vec::new();
+        let mut all_kinds: Vec<Arc<Kind>> = Vec::new();
         for kind in kinds {
             let next = version_order.len();
             version_order.entry((kind.group.clone(), kind.version.clone())).or_insert(next);
             match known.entry((kind.group.clone(), kind.version.clone(), kind.kind.clone())) {
-                Entry::Occupied(existing) => all[*existing.get()] = kind,
+                Entry::Occupied(existing) => all_kinds[*existing.get()] = kind,
                 Entry::Vacant(free) => {
-                    free.insert(all.len());
-                    all.push(kind);
+                    free.insert(all_kinds.len());
+                    all_kinds.push(kind);
                 }
             }
         }
 
-        let (mut served, for_subresource): (Vec<_>, Vec<_>) = all.into_iter().partition(|kind| !kind.plural.is_empty());
-        served.sort_by_cached_key(|k| {
-            (version_order.get(&(k.group.clone(), k.version.clone())).copied(), k.plural.clone())
+        let (mut served, for_subresource): (Vec<_>, Vec<_>) =
+            all_kinds.into_iter().partition(|kind| !kind.plural.is_empty());
+        served.sort_by_cached_key(|kind| {
+            (version_order.get(&(kind.group.clone(), kind.version.clone())).copied(), kind.plural.clone())
         });
 
         let by_resource = NameIndex::new(&served, |kind| &kind.plural);
         let by_kind = NameIndex::new(&served, |kind| &kind.kind);
         // Reversed so that the first of several versions wins.
-        let own = served.iter().rev().filter(|k| k.is_stored() && k.stored_as.is_none());
-        let by_store = own.map(|k| ((k.group.clone(), k.plural.clone()), k.clone())).collect();
+        let stored = served.iter().rev().filter(|kind| kind.is_stored() && kind.stored_as.is_none());
+        let by_store = stored.map(|kind| ((kind.group.clone(), kind.plural.clone()), kind.clone())).collect();
         Registry { served, for_subresource, by_resource, by_kind, by_store }
     }
 
@@ -118,8 +119,9 @@ impl Registry {
     /// Returns a registry without the given kind.
     #[must_use]
     pub fn without(&self, group: &str, version: &str, kind: &str) -> Registry {
-        let is_it = |k: &&Arc<Kind>| k.group == group && k.version == version && k.kind == kind;
-        Registry::of(self.all().filter(|k| !is_it(k)).cloned())
+        let is_match =
+            |candidate: &&Arc<Kind>| candidate.group == group && candidate.version == version && candidate.kind == kind;
+        Registry::of(self.all().filter(|kind| !is_match(kind)).cloned())
     }
 
     /// All kinds that have a resource path, grouped by group and version and sorted by resource name.
@@ -155,7 +157,8 @@ impl Registry {
 
     /// Looks up a subresource's kind, which may have no resource path (`autoscaling/v1` Scale).
     pub fn for_subresource(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
-        let same = |k: &&Arc<Kind>| k.group == group && k.version == version && k.kind == kind;
-        self.by_kind(group, version, kind).or_else(|| self.for_subresource.iter().find(same).cloned())
+        let is_match =
+            |candidate: &&Arc<Kind>| candidate.group == group && candidate.version == version && candidate.kind == kind;
+        self.by_kind(group, version, kind).or_else(|| self.for_subresource.iter().find(is_match).cloned())
     }
 }

@@ -189,7 +189,9 @@ pub trait Rules: Send + Sync + 'static {
         let is_as_it_was = self.ratcheted().is_some_and(|field| {
             let mut old = old.clone();
             // The old object may lack defaults that were added later.
-            old.as_object_mut().into_iter().for_each(|old| self.defaults_of_changes(old, &Value::Null));
+            if let Some(old) = old.as_object_mut() {
+                self.defaults_of_changes(old, &Value::Null);
+            }
             new.get(field) == old.get(field)
         });
         if !is_as_it_was {

@@ -52,7 +52,7 @@ impl TypeDef {
 /// `new` without the objects that it shares with `old`, which passed these checks when it was stored.
 pub fn changes(new: &Value, old: &Value) -> Value {
     match (new, old) {
-        (Value::Object(new), Value::Object(was)) if new.is_copy_of(was) => Value::Object(Map::new()),
+        (Value::Object(new), Value::Object(old_members)) if new.is_copy_of(old_members) => Value::Object(Map::new()),
         (Value::Object(new), Value::Object(_)) => {
             let changed = new.iter().filter(|(key, value)| !value.is_copy_of(&old[key]));
             changed.map(|(key, value)| (key.clone(), changes(value, &old[key]))).collect()
@@ -153,8 +153,16 @@ fn remove_unknown(def: &TypeDef, value: &mut Value) {
 fn remove_in_shape(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Object(def), value) => remove_unknown(def.get(), value),
-        (Shape::List(list), Value::Array(items)) => items.iter_mut().for_each(|i| remove_in_shape(&list.item, i)),
-        (Shape::Map(map), Value::Object(members)) => members.values_mut().for_each(|m| remove_in_shape(&map.value, m)),
+        (Shape::List(list), Value::Array(items)) => {
+            for item in items.iter_mut() {
+                remove_in_shape(&list.item, item);
+            }
+        }
+        (Shape::Map(map), Value::Object(members)) => {
+            for member in members.values_mut() {
+                remove_in_shape(&map.value, member);
+            }
+        }
         _ => {}
     }
 }
@@ -198,15 +206,17 @@ fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut DecodePosition<'a>
 
 fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut DecodePosition<'a>) -> Option<String> {
     // Types with custom decoders do not report the enclosing field.
-    let alone = |wanted: &str| format!("json: cannot unmarshal {} into Go value of type {wanted}", described(value));
+    let alone = |wanted: &str| format!("json: cannot unmarshal {} into Go value of type {wanted}", describe(value));
     match (shape, value) {
         (_, Value::Null) => None,
         (Shape::Object(def), _) => object_error(def.get(), value, at),
         (Shape::List(list), Value::Array(items)) => items.iter().find_map(|item| shape_error(&list.item, item, at)),
-        (Shape::Map(map), Value::Object(members)) => members.values().find_map(|m| shape_error(&map.value, m, at)),
+        (Shape::Map(map), Value::Object(members)) => {
+            members.values().find_map(|member| shape_error(&map.value, member, at))
+        }
         (Shape::Bytes, Value::String(text)) => base64_error(text),
         (Shape::Time | Shape::MicroTime, Value::String(text)) => time_error(text, matches!(shape, Shape::MicroTime)),
-        (Shape::Quantity, _) => Quantity::read(value).err().map(|e| e.to_string()),
+        (Shape::Quantity, _) => Quantity::read(value).err().map(|error| error.to_string()),
         _ if is_scalar(shape, value) => None,
         (Shape::Time | Shape::MicroTime, _) => Some(alone("string")),
         (Shape::IntOrString, _) => Some(alone("int32")),
@@ -216,7 +226,7 @@ fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut DecodePosition<'a>)
 
 /// Whether the value is a valid scalar of this shape.
 fn is_scalar(shape: &Shape, value: &Value) -> bool {
-    let is_int32 = || value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
+    let is_int32 = || value.as_i64().is_some_and(|number| i32::try_from(number).is_ok());
     match shape {
         Shape::Any => true,
         Shape::String | Shape::Duration => value.is_string(),
@@ -230,14 +240,14 @@ fn is_scalar(shape: &Shape, value: &Value) -> bool {
 }
 
 fn mismatch(value: &Value, wanted: &str, at: &DecodePosition) -> String {
-    let found = described(value);
+    let found = describe(value);
     if at.path.is_empty() {
         return format!("json: cannot unmarshal {found} into Go value of type {wanted}");
     }
     format!("json: cannot unmarshal {found} into Go struct field {}.{} of type {wanted}", at.owner, at.path)
 }
 
-fn described(value: &Value) -> String {
+fn describe(value: &Value) -> String {
     match value {
         Value::Null => "null".into(),
         Value::Bool(_) => "bool".into(),
@@ -245,7 +255,11 @@ fn described(value: &Value) -> String {
         Value::Array(_) => "array".into(),
         Value::Object(_) => "object".into(),
         // An integer out of range, or a fraction where an integer belongs: the number itself is the problem.
-        Value::Number(n) if n.is_f64() || n.as_i64().is_none_or(|n| i32::try_from(n).is_err()) => format!("number {n}"),
+        Value::Number(number)
+            if number.is_f64() || number.as_i64().is_none_or(|number| i32::try_from(number).is_err()) =>
+        {
+            format!("number {number}")
+        }
         Value::Number(_) => "number".into(),
     }
 }
@@ -279,12 +293,14 @@ fn type_text(shape: &Shape, object: Option<&TypeDef>) -> String {
 }
 
 fn base64_error(text: &str) -> Option<String> {
-    let clean: String = text.chars().filter(|c| *c != '\n' && *c != '\r').collect();
+    let clean: String = text.chars().filter(|character| *character != '\n' && *character != '\r').collect();
     if skiff_types::base64::decode(text).is_some() {
         return None;
     }
-    let ok = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=');
-    let at = clean.find(|c| !ok(c)).unwrap_or(clean.trim_end_matches('=').len().max(clean.len() / 4 * 4));
+    let is_base64 = |character: char| character.is_ascii_alphanumeric() || matches!(character, '+' | '/' | '=');
+    let at = clean
+        .find(|character| !is_base64(character))
+        .unwrap_or(clean.trim_end_matches('=').len().max(clean.len() / 4 * 4));
     Some(format!("illegal base64 data at input byte {at}"))
 }
 

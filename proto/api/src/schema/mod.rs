@@ -161,7 +161,7 @@ impl TypeDef {
     }
 
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.iter().find(|f| f.name == name)
+        self.fields.iter().find(|field| field.name == name)
     }
 
     /// The shape at `a.b.c`; lists are entered without an index, maps by any key.

@@ -38,8 +38,12 @@ fn normalized_object(def: &TypeDef, map: &Map, before: &Value) -> Option<Map> {
         let replacement = if is_absent { absent(field) } else { normalized };
         match replacement {
             Some(Value::Null) if value.is_null() => {}
-            Some(new) => drop(changed.get_or_insert_with(|| map.clone()).insert(key.clone(), new)),
-            None if is_absent => drop(changed.get_or_insert_with(|| map.clone()).shift_remove(key)),
+            Some(new) => {
+                changed.get_or_insert_with(|| map.clone()).insert(key.clone(), new);
+            }
+            None if is_absent => {
+                changed.get_or_insert_with(|| map.clone()).shift_remove(key);
+            }
             None => {}
         }
     }
@@ -92,8 +96,8 @@ fn is_dropped(shape: &Shape, value: &Value) -> bool {
         Shape::Object(_) | Shape::Any | Shape::Quantity | Shape::IntOrString => false,
         _ => match value {
             Value::String(text) => text.is_empty(),
-            Value::Number(n) => n.as_f64() == Some(0.0),
-            Value::Bool(b) => !b,
+            Value::Number(number) => number.as_f64() == Some(0.0),
+            Value::Bool(flag) => !flag,
             other => is_empty_collection(other),
         },
     }

@@ -20,7 +20,7 @@ pub(super) fn parse(text: &'static str) -> Table {
     }
 
     let mut types: Vec<TypeDef> = Vec::with_capacity(by_name.len());
-    for line in text.lines().filter(|l| !l.is_empty() && !l.starts_with('#')) {
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix('@') {
             Some(head) => {
                 let (name, flags) = head.split_once(' ').unwrap_or((head, ""));
@@ -84,12 +84,12 @@ fn set_merge(shape: &mut Shape, key: &str, value: &'static str) {
 }
 
 fn shape(text: &'static str, by_name: &HashMap<&'static str, u16>) -> Shape {
-    if let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) {
+    if let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         let ownership = ListOwnership::Atomic;
         let merge = ListMerge::Replace;
         return Shape::List(Box::new(ListShape { item: shape(inner, by_name), ownership, merge }));
     }
-    if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
+    if let Some(inner) = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
         return Shape::Map(Box::new(MapShape { value: shape(inner, by_name), atomic: false, drops_null: false }));
     }
 

@@ -64,14 +64,16 @@ impl TypeDef {
 fn add_standard_fields(def: &mut TypeDef) {
     def.fields.retain(|field| !matches!(field.name.as_ref(), "apiVersion" | "kind" | "metadata"));
     let metadata = Schema::reference("meta.v1.ObjectMeta").map_or(Shape::Any, Shape::Object);
-    let own = [("apiVersion", Shape::String), ("kind", Shape::String), ("metadata", metadata)];
+    let standard_fields = [("apiVersion", Shape::String), ("kind", Shape::String), ("metadata", metadata)];
     let absent = || Absent::Preserved { default: None, nullable: false };
-    def.fields.splice(0..0, own.map(|(name, shape)| field(name.to_string(), shape, absent())));
+    def.fields.splice(0..0, standard_fields.map(|(name, shape)| field(name.to_string(), shape, absent())));
 }
 
 fn fill_object(def: &TypeDef, map: &mut Map, added: &mut Size) {
     if def.open {
-        map.iter_mut().filter(|(name, _)| def.field(name).is_none()).for_each(|(_, value)| make_integers(value));
+        for (_, value) in map.iter_mut().filter(|(name, _)| def.field(name).is_none()) {
+            make_integers(value);
+        }
     }
 
     for field in &def.fields {
@@ -85,7 +87,9 @@ fn fill_object(def: &TypeDef, map: &mut Map, added: &mut Size) {
                 added.bytes += name.len();
                 map.insert(name.to_string(), default.clone());
             }
-            (Some(Value::Null), None) => drop(map.shift_remove(name)),
+            (Some(Value::Null), None) => {
+                map.shift_remove(name);
+            }
             _ => {}
         }
         if let Some(value) = map.get_mut(name) {
@@ -99,11 +103,15 @@ fn fill_value(shape: &Shape, value: &mut Value, added: &mut Size) {
         // Named types are built in and are defaulted by their kind's rules.
         (Shape::Object(TypeRef::Inline(def)), Value::Object(map)) => fill_object(def, map, added),
         (Shape::List(list), Value::Array(items)) => {
-            items.iter_mut().for_each(|item| fill_value(&list.item, item, added))
+            for item in items.iter_mut() {
+                fill_value(&list.item, item, added);
+            }
         }
         (Shape::Map(map), Value::Object(members)) => {
             members.retain(|_, member| !(map.drops_null && member.is_null()));
-            members.values_mut().for_each(|v| fill_value(&map.value, v, added));
+            for member in members.values_mut() {
+                fill_value(&map.value, member, added);
+            }
         }
         (Shape::Int32 | Shape::Int64 | Shape::Number | Shape::IntOrString | Shape::Any, value) => make_integers(value),
         _ => {}
@@ -129,9 +137,9 @@ fn field(name: String, shape: Shape, absent: Absent) -> Field {
     Field { name: name.into(), shape, required: false, absent, retain_keys: false, replaces: false }
 }
 
-fn not_structural(path: &str, why: impl Into<String>) -> NotStructural {
+fn not_structural(path: &str, reason: impl Into<String>) -> NotStructural {
     let path = if path.is_empty() { "." } else { path };
-    NotStructural { path: path.trim_start_matches('.').to_string(), why: why.into() }
+    NotStructural { path: path.trim_start_matches('.').to_string(), why: reason.into() }
 }
 
 fn object(schema: &Value, path: &str, depth: usize) -> Result<TypeDef, NotStructural> {
@@ -184,8 +192,8 @@ fn object_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotSt
     match schema.get("additionalProperties") {
         Some(inner @ Value::Object(_)) => {
             let value = shape(inner, &format!("{path}.additionalProperties"), depth + 1)?;
-            let atomic = text(schema, "x-kubernetes-map-type") == "atomic";
-            Ok(Shape::Map(Box::new(MapShape { value, atomic, drops_null: !flag(inner, "nullable") })))
+            let is_atomic = text(schema, "x-kubernetes-map-type") == "atomic";
+            Ok(Shape::Map(Box::new(MapShape { value, atomic: is_atomic, drops_null: !flag(inner, "nullable") })))
         }
         Some(Value::Bool(true)) => {
             Ok(Shape::Map(Box::new(MapShape { value: Shape::Any, atomic: false, drops_null: false })))

@@ -23,7 +23,7 @@ pub(crate) fn approval(new: &mut Value, old: &Value) {
 /// A status update cannot add or remove approval conditions.
 pub(crate) fn status(new: &mut Value, old: &Value) {
     let is_verdict = |condition: &Value| APPROVAL_CONDITIONS.contains(&meta::str_at(condition, &["type"]));
-    let mut verdicts = meta::list_at(old, &["status", "conditions"]).iter().filter(|c| is_verdict(c));
+    let mut verdicts = meta::list_at(old, &["status", "conditions"]).iter().filter(|condition| is_verdict(condition));
     let sent = meta::list_at(new, &["status", "conditions"]).iter();
     // Approval conditions stay at the positions where the client sent them.
     let mut conditions: Vec<Value> = sent

@@ -133,7 +133,7 @@ fn bumps_generation(counted: Generation, new: &Value, old: &Value) -> bool {
 }
 
 fn part<'a>(obj: &'a Value, path: &str) -> Option<&'a Value> {
-    path.split('.').try_fold(obj, |v, key| v.get(key))
+    path.split('.').try_fold(obj, |parent, key| parent.get(key))
 }
 
 /// Preserves the UID, timestamps and generation.

@@ -42,8 +42,9 @@ pub(crate) fn profile_of_annotation(annotation: &str) -> Option<Value> {
 /// A container without an AppArmor profile gets the one of its annotation, unless the pod has the same.
 fn copy_app_armor_annotations(obj: &mut Value) {
     const FIELD: [&str; 2] = ["securityContext", "appArmorProfile"];
-    let Some(annotations) =
-        meta::annotations(obj).filter(|all| all.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX))).cloned()
+    let Some(annotations) = meta::annotations(obj)
+        .filter(|annotations| annotations.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX)))
+        .cloned()
     else {
         return;
     };
@@ -83,8 +84,8 @@ fn merge_label_keys(obj: &mut Value) {
             ["requiredDuringSchedulingIgnoredDuringExecution", "preferredDuringSchedulingIgnoredDuringExecution"]
         {
             for term in rules.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-                let weighted = term.get("podAffinityTerm").is_some();
-                let term = if weighted { term.get_mut("podAffinityTerm") } else { Some(term) };
+                let is_weighted = term.get("podAffinityTerm").is_some();
+                let term = if is_weighted { term.get_mut("podAffinityTerm") } else { Some(term) };
                 if let Some(term) = term {
                     merge_term(term, &labels);
                 }
@@ -97,10 +98,10 @@ fn merge_term(term: &mut Value, labels: &Map) {
     let keys = |name: &str| {
         meta::list_at(term, &[name]).iter().filter_map(Value::as_str).map(str::to_string).collect::<Vec<_>>()
     };
-    let same = keys("matchLabelKeys");
+    let matching_keys = keys("matchLabelKeys");
     let differ = keys("mismatchLabelKeys");
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
-    for (keys, operator) in [(same, "In"), (differ, "NotIn")] {
+    for (keys, operator) in [(matching_keys, "In"), (differ, "NotIn")] {
         for key in keys {
             let Some(value) = labels.get(&key) else { continue };
             let list = selector.entry("matchExpressions").or_insert_with(|| json!([]));
@@ -114,13 +115,13 @@ fn merge_term(term: &mut Value, labels: &Map) {
 /// The grace period in seconds: the requested one, or else the pod's. Unscheduled and terminated pods are deleted
 /// immediately.
 pub(crate) fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
-    let unscheduled = meta::str_at(pod, &["spec", "nodeName"]).is_empty();
-    let terminated = matches!(meta::str_at(pod, &["status", "phase"]), "Failed" | "Succeeded");
-    if unscheduled || terminated {
+    let is_unscheduled = meta::str_at(pod, &["spec", "nodeName"]).is_empty();
+    let is_terminated = matches!(meta::str_at(pod, &["status", "phase"]), "Failed" | "Succeeded");
+    if is_unscheduled || is_terminated {
         return 0;
     }
-    let own = || meta::i64_at(pod, &["spec", "terminationGracePeriodSeconds"]);
-    let period = requested.or_else(own).unwrap_or(30);
+    let spec_grace = || meta::i64_at(pod, &["spec", "terminationGracePeriodSeconds"]);
+    let period = requested.or_else(spec_grace).unwrap_or(30);
     // A negative period means the shortest graceful deletion.
     if period < 0 { 1 } else { period }
 }

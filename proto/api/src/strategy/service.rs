@@ -57,10 +57,10 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         let known = meta::list_at(old, &["spec", "ports"]).iter().map(|port| (meta::str_at(port, &["name"]), port));
         let known: HashMap<&str, &Value> = known.collect();
         for port in new.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
-            let unset = port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) == 0;
+            let is_unset = port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) == 0;
             // Match by name, because any other field of the port may have changed.
-            let found = known.get(meta::str_at(port, &["name"])).and_then(|k| k.get("nodePort")).cloned();
-            if unset && let (Some(number), Some(map)) = (found, port.as_object_mut()) {
+            let found = known.get(meta::str_at(port, &["name"])).and_then(|port| port.get("nodePort")).cloned();
+            if is_unset && let (Some(number), Some(map)) = (found, port.as_object_mut()) {
                 map.insert("nodePort".into(), number);
             }
         }
@@ -76,12 +76,12 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 
 /// When the type changes, drops unmodified fields that only the old type supports.
 fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
-    let untouched = |new: &Value, key: &str| meta::at(new, &["spec", key]) == meta::at(old, &["spec", key]);
+    let is_untouched = |new: &Value, key: &str| meta::at(new, &["spec", key]) == meta::at(old, &["spec", key]);
     let needs_external_policy = |obj: &Value| {
         has_node_ports(obj) || kind(obj) == "ClusterIP" && !meta::list_at(obj, &["spec", "externalIPs"]).is_empty()
     };
 
-    if has_cluster_ip(old) && !has_cluster_ip(new) && untouched(new, "clusterIP") {
+    if has_cluster_ip(old) && !has_cluster_ip(new) && is_untouched(new, "clusterIP") {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             set_member(new, "spec", key, None);
         }
@@ -89,30 +89,30 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
 
     if has_node_ports(old) && !has_node_ports(new) {
         let known: HashSet<Value> =
-            meta::list_at(old, &["spec", "ports"]).iter().filter_map(|p| p.get("nodePort").cloned()).collect();
+            meta::list_at(old, &["spec", "ports"]).iter().filter_map(|port| port.get("nodePort").cloned()).collect();
         for port in new.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(map) = port.as_object_mut()
-                && map.get("nodePort").is_some_and(|n| known.contains(n))
+                && map.get("nodePort").is_some_and(|node_port| known.contains(node_port))
             {
                 map.shift_remove("nodePort");
             }
         }
     }
 
-    if needs_health_port(old) && !needs_health_port(new) && untouched(new, "healthCheckNodePort") {
+    if needs_health_port(old) && !needs_health_port(new) && is_untouched(new, "healthCheckNodePort") {
         set_member(new, "spec", "healthCheckNodePort", None);
     }
     if kind(old) == "LoadBalancer" && kind(new) != "LoadBalancer" {
         for key in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-            if untouched(new, key) {
+            if is_untouched(new, key) {
                 set_member(new, "spec", key, None);
             }
         }
     }
-    if needs_external_policy(old) && !needs_external_policy(new) && untouched(new, "externalTrafficPolicy") {
+    if needs_external_policy(old) && !needs_external_policy(new) && is_untouched(new, "externalTrafficPolicy") {
         set_member(new, "spec", "externalTrafficPolicy", None);
     }
-    if kind(new) == "ExternalName" && kind(old) != "ExternalName" && untouched(new, "internalTrafficPolicy") {
+    if kind(new) == "ExternalName" && kind(old) != "ExternalName" && is_untouched(new, "internalTrafficPolicy") {
         set_member(new, "spec", "internalTrafficPolicy", None);
     }
 
@@ -141,8 +141,8 @@ fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
     if !has_cluster_ip(new) {
         return;
     }
-    let same_list = meta::at(new, &["spec", "clusterIPs"]) == meta::at(old, &["spec", "clusterIPs"]);
-    if single != spec_text(old, "clusterIP") && same_list {
+    let is_same_list = meta::at(new, &["spec", "clusterIPs"]) == meta::at(old, &["spec", "clusterIPs"]);
+    if single != spec_text(old, "clusterIP") && is_same_list {
         // Only `clusterIP` changed, so update the list to match.
         let list = if single.is_empty() { None } else { Some(json!([single])) };
         set_member(new, "spec", "clusterIPs", list);

@@ -23,7 +23,7 @@ pub fn columns(kind: &Kind) -> Vec<Column> {
     if kind.rules.name_cell(&Value::Null).is_some() {
         columns.splice(0..0, columns_from_specs(&[("Name", "string", 0, "Name of the object")]));
     }
-    if let Some(name) = columns.iter_mut().find(|c| c.name == "Name") {
+    if let Some(name) = columns.iter_mut().find(|column| column.name == "Name") {
         name.format = "name".into();
     }
     columns

@@ -49,13 +49,14 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return NONE.into();
     }
-    let holds = gates.iter().filter(|g| condition_is_true(pod, meta::str_at(g, &["conditionType"]))).count();
+    let holds = gates.iter().filter(|gate| condition_is_true(pod, meta::str_at(gate, &["conditionType"]))).count();
     format!("{holds}/{}", gates.len())
 }
 
 fn condition_is_true(pod: &Value, name: &str) -> bool {
-    let mut all = meta::list_at(pod, &["status", "conditions"]).iter();
-    all.any(|c| meta::str_at(c, &["type"]) == name && meta::str_at(c, &["status"]) == "True")
+    let mut conditions = meta::list_at(pod, &["status", "conditions"]).iter();
+    conditions
+        .any(|condition| meta::str_at(condition, &["type"]) == name && meta::str_at(condition, &["status"]) == "True")
 }
 
 #[derive(Default, Clone, Copy)]
@@ -83,8 +84,9 @@ impl State {
         let phase = meta::str_at(pod, &["status", "phase"]);
         let reason = meta::str_at(pod, &["status", "reason"]);
         let mut summary = if reason.is_empty() { phase } else { reason }.to_string();
-        let gated = |c: &Value| {
-            meta::str_at(c, &["type"]) == "PodScheduled" && meta::str_at(c, &["reason"]) == "SchedulingGated"
+        let gated = |condition: &Value| {
+            meta::str_at(condition, &["type"]) == "PodScheduled"
+                && meta::str_at(condition, &["reason"]) == "SchedulingGated"
         };
         if meta::list_at(pod, &["status", "conditions"]).iter().any(gated) {
             summary = "SchedulingGated".into();
@@ -92,10 +94,11 @@ impl State {
 
         let init_specs = meta::list_at(pod, &["spec", "initContainers"]);
         let sidecar = |name: &str| {
-            let found = init_specs.iter().find(|c| meta::str_at(c, &["name"]) == name);
-            found.is_some_and(|c| meta::str_at(c, &["restartPolicy"]) == "Always")
+            let found = init_specs.iter().find(|container| meta::str_at(container, &["name"]) == name);
+            found.is_some_and(|container| meta::str_at(container, &["restartPolicy"]) == "Always")
         };
-        let sidecars = init_specs.iter().filter(|c| meta::str_at(c, &["restartPolicy"]) == "Always").count();
+        let sidecars =
+            init_specs.iter().filter(|container| meta::str_at(container, &["restartPolicy"]) == "Always").count();
         let mut state = State {
             summary,
             ready: 0,
@@ -141,7 +144,7 @@ impl State {
 
             let terminated = meta::at(status, &["state", "terminated"]);
             let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
-            if terminated.is_some_and(|t| number(t, &["exitCode"]) == 0) {
+            if terminated.is_some_and(|terminated| number(terminated, &["exitCode"]) == 0) {
                 continue;
             }
             if restartable && meta::bool_at(status, &["started"]) {
@@ -150,7 +153,7 @@ impl State {
             }
 
             self.summary = match terminated {
-                Some(t) => format!("Init:{}", termination_reason(t)),
+                Some(terminated) => format!("Init:{}", termination_reason(terminated)),
                 None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
                 None => format!("Init:{i}/{count}"),
             };
@@ -161,7 +164,7 @@ impl State {
 
     /// Processes the containers. The first one that is waiting or terminated determines the status.
     fn run(&mut self, pod: &Value) {
-        let mut running = false;
+        let mut is_running = false;
         for status in meta::list_at(pod, &["status", "containerStatuses"]).iter().rev() {
             self.restarts.add(status);
             let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
@@ -170,11 +173,11 @@ impl State {
             } else if let Some(terminated) = meta::at(status, &["state", "terminated"]) {
                 self.summary = termination_reason(terminated);
             } else if meta::bool_at(status, &["ready"]) && meta::at(status, &["state", "running"]).is_some() {
-                running = true;
+                is_running = true;
                 self.ready += 1;
             }
         }
-        if self.summary == "Completed" && running {
+        if self.summary == "Completed" && is_running {
             self.summary = if condition_is_true(pod, "Ready") { "Running" } else { "NotReady" }.into();
         }
     }

@@ -17,10 +17,13 @@ pub(crate) const BINDING: &[Spec] = &[
 pub(crate) fn binding(obj: &Value, now: Timestamp) -> Vec<Value> {
     let role = format!("{}/{}", meta::str_at(obj, &["roleRef", "kind"]), meta::str_at(obj, &["roleRef", "name"]));
     let subjects = |kind: &str| {
-        let all = meta::list_at(obj, &["subjects"]).iter().filter(|s| meta::str_at(s, &["kind"]) == kind);
-        let named = all.map(|s| match kind {
-            "ServiceAccount" => format!("{}/{}", meta::str_at(s, &["namespace"]), meta::str_at(s, &["name"])),
-            _ => meta::str_at(s, &["name"]).to_string(),
+        let subjects =
+            meta::list_at(obj, &["subjects"]).iter().filter(|subject| meta::str_at(subject, &["kind"]) == kind);
+        let named = subjects.map(|subject| match kind {
+            "ServiceAccount" => {
+                format!("{}/{}", meta::str_at(subject, &["namespace"]), meta::str_at(subject, &["name"]))
+            }
+            _ => meta::str_at(subject, &["name"]).to_string(),
         });
         Value::from(named.collect::<Vec<_>>().join(", "))
     };

@@ -14,17 +14,17 @@ pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
         "ReadWriteOncePod" => "RWOP",
         other => other,
     };
-    let mut all: Vec<&str> = Vec::new();
+    let mut abbreviations: Vec<&str> = Vec::new();
     for mode in modes.map(short) {
-        if !all.contains(&mode) {
-            all.push(mode);
+        if !abbreviations.contains(&mode) {
+            abbreviations.push(mode);
         }
     }
-    all.join(",").into()
+    abbreviations.join(",").into()
 }
 
 pub(crate) fn size(obj: &Value, path: &[&str]) -> Value {
-    meta::at(obj, path).and_then(Quantity::from_value).map(|q| q.to_string()).unwrap_or_default().into()
+    meta::at(obj, path).and_then(Quantity::from_value).map(|quantity| quantity.to_string()).unwrap_or_default().into()
 }
 
 pub(crate) fn phase(obj: &Value) -> Value {

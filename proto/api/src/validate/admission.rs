@@ -107,7 +107,7 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
     }
     for (i, mutation) in mutations.iter().enumerate() {
         let at = at.child("mutations").index(i);
-        let (own, other, expected_type) = match text(mutation, "patchType") {
+        let (patch_field, other, expected_type) = match text(mutation, "patchType") {
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ExpectedType::Object),
             "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpectedType::JsonPatch),
             _ => {
@@ -121,15 +121,18 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
             let detail = format!("must not be specified when patchType is {patch_type}");
             errs.push(FieldError::invalid(at.child(other), mutation[other].clone(), detail));
         }
-        let Some(part) = some(mutation, own) else {
-            errs.push(FieldError::required(at.child(own), format!("must be specified when patchType is {patch_type}")));
+        let Some(part) = some(mutation, patch_field) else {
+            errs.push(FieldError::required(
+                at.child(patch_field),
+                format!("must be specified when patchType is {patch_type}"),
+            ));
             continue;
         };
 
-        let at = at.child(own).child("expression");
+        let at = at.child(patch_field).child("expression");
         match text(part, "expression") {
             empty if empty.trim().is_empty() => errs.push(FieldError::required(at, "expression is not specified")),
-            given => expression(errs, given, &names, expected_type, &at),
+            source => expression(errs, source, &names, expected_type, &at),
         }
     }
 }
@@ -151,8 +154,9 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
         required_formatted(errs, warning, "fieldRef", &at, |path| {
             // These may be part of a name, but cannot start the path or follow a recursive descent.
             const INNER: [char; 4] = ['/', ':', '*', '%'];
-            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] ".contains(c) || INNER.contains(&c))
-                && !path.split("..").any(|part| part.starts_with(INNER));
+            let is_path = path.chars().all(|character| {
+                character.is_alphanumeric() || "._-[] ".contains(character) || INNER.contains(&character)
+            }) && !path.split("..").any(|part| part.starts_with(INNER));
             if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
         });
     }
@@ -161,11 +165,11 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
 
 fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
     if required(errs, kind, "apiVersion", at) {
-        let given = text(kind, "apiVersion");
+        let api_version = text(kind, "apiVersion");
         let at = at.child("apiVersion");
-        let (group, version) = given.split_once('/').unwrap_or(("", given));
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         if version.contains('/') {
-            errs.push(FieldError::invalid(&at, given, format!("unexpected GroupVersion string: {given}")));
+            errs.push(FieldError::invalid(&at, api_version, format!("unexpected GroupVersion string: {api_version}")));
         } else {
             if !group.is_empty() {
                 invalid_all(errs, &at, group, names::dns1123_subdomain(group));
@@ -175,11 +179,11 @@ fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
     }
 
     if required(errs, kind, "kind", at) {
-        let given = text(kind, "kind");
-        let problems = names::dns1035_label(&given.to_lowercase());
+        let kind_name = text(kind, "kind");
+        let problems = names::dns1035_label(&kind_name.to_lowercase());
         if !problems.is_empty() {
             let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
-            errs.push(FieldError::invalid(at.child("kind"), given, detail));
+            errs.push(FieldError::invalid(at.child("kind"), kind_name, detail));
         }
     }
 }
@@ -220,24 +224,24 @@ pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
         errs.push(FieldError::invalid(at.child("operations"), operations.to_vec(), detail));
     }
     for (i, operation) in operations.iter().enumerate() {
-        let given = operation.as_str().unwrap_or_default();
-        if !OPERATIONS.contains(&given) {
-            errs.push(FieldError::not_supported(at.child("operations").index(i), given, &OPERATIONS));
+        let name = operation.as_str().unwrap_or_default();
+        if !OPERATIONS.contains(&name) {
+            errs.push(FieldError::not_supported(at.child("operations").index(i), name, &OPERATIONS));
         }
     }
 
     for key in ["apiGroups", "apiVersions", "resources"] {
-        let given = list(rule, key);
+        let values = list(rule, key);
         let at = at.child(key);
-        if given.is_empty() {
+        if values.is_empty() {
             errs.push(FieldError::required(&at, ""));
         }
-        if key != "resources" && given.len() > 1 && given.iter().any(|entry| entry == "*") {
+        if key != "resources" && values.len() > 1 && values.iter().any(|entry| entry == "*") {
             let noun = if key == "apiGroups" { "API groups" } else { "API versions" };
             let detail = format!("if '*' is present, must not specify other {noun}");
-            errs.push(FieldError::invalid(&at, given.to_vec(), detail));
+            errs.push(FieldError::invalid(&at, values.to_vec(), detail));
         }
-        for (i, _) in given.iter().enumerate().filter(|(_, entry)| key != "apiGroups" && *entry == "") {
+        for (i, _) in values.iter().enumerate().filter(|(_, entry)| key != "apiGroups" && *entry == "") {
             errs.push(FieldError::required(at.index(i), ""));
         }
     }
@@ -248,9 +252,9 @@ pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
 
 /// Rejects resources that a wildcard in the same list already covers.
 fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
-    let given: Vec<&str> = resources.iter().map(|entry| entry.as_str().unwrap_or_default()).collect();
+    let names: Vec<&str> = resources.iter().map(|entry| entry.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
-    for (i, resource) in given.iter().enumerate() {
+    for (i, resource) in names.iter().enumerate() {
         let Some((parent, sub)) = resource.split_once('/') else { continue };
         for covering in [format!("{parent}/*"), format!("*/{sub}")] {
             if seen.contains(covering.as_str()) {
@@ -261,14 +265,14 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
         seen.insert(*resource);
     }
 
-    if given.len() > 1 && given.contains(&"*/*") {
+    if names.len() > 1 && names.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
 
     // Upstream checks only the last resource without a subresource.
-    let last = given.iter().rfind(|entry| !entry.is_empty() && !entry.contains('/'));
-    if given.contains(&"*") && last.is_some_and(|entry| *entry != "*") {
+    let last = names.iter().rfind(|entry| !entry.is_empty() && !entry.contains('/'));
+    if names.contains(&"*") && last.is_some_and(|entry| *entry != "*") {
         let detail = "if '*' is present, must not specify other resources without subresources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
@@ -285,7 +289,7 @@ pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Declar
         let name = text(condition, "name");
         match text(condition, "expression").trim() {
             "" => errs.push(FieldError::required(at.child("expression"), "")),
-            given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
+            source => expression(errs, source, names, ExpectedType::Bool, &at.child("expression")),
         }
         if required(errs, condition, "name", &at) {
             invalid_all(errs, &at.child("name"), name, names::qualified_name(name));
@@ -301,8 +305,8 @@ fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_
     for (i, variable) in variables.iter().enumerate() {
         let at = at.index(i);
         let name = text(variable, "name");
-        let is_name = !name.starts_with(|c: char| c.is_ascii_digit())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_name = !name.starts_with(|character: char| character.is_ascii_digit())
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
         if name.trim().is_empty() {
             errs.push(FieldError::required(at.child("name"), "name is not specified"));
         } else if !is_name {
@@ -315,9 +319,9 @@ fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_
             empty if empty.trim().is_empty() => {
                 errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
             }
-            given => {
-                if let Some(error) = add_variable(names, name, given) {
-                    errs.push(FieldError::invalid(at.child("expression"), given, error));
+            source => {
+                if let Some(error) = add_variable(names, name, source) {
+                    errs.push(FieldError::invalid(at.child("expression"), source, error));
                 }
             }
         }
@@ -329,7 +333,7 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, a
         empty if empty.trim().is_empty() => {
             errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
         }
-        given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
+        source => expression(errs, source, names, ExpectedType::Bool, &at.child("expression")),
     }
 
     match text(validation, "messageExpression") {
@@ -338,9 +342,9 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, a
             let detail = "must be non-empty if specified";
             errs.push(FieldError::invalid(at.child("messageExpression"), blank, detail));
         }
-        given => {
+        source => {
             let names = names.iter().filter(|(name, _)| !name.starts_with("authorizer")).cloned().collect();
-            expression(errs, given, &names, ExpectedType::Text, &at.child("messageExpression"));
+            expression(errs, source, &names, ExpectedType::Text, &at.child("messageExpression"));
         }
     }
 
@@ -370,8 +374,8 @@ pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
     if let Some(param) = some(spec, "paramRef") {
         param_ref(errs, param, &at.child("paramRef"));
     }
-    if let Some(given) = some(spec, "matchResources") {
-        resources(errs, given, &at.child("matchResources"));
+    if let Some(match_resources) = some(spec, "matchResources") {
+        resources(errs, match_resources, &at.child("matchResources"));
     }
     if has_actions {
         actions(errs, list(spec, "validationActions"), &at.child("validationActions"));
@@ -407,12 +411,12 @@ fn param_ref(errs: &mut Errors, param: &Value, at: &Path) {
 fn actions(errs: &mut Errors, actions: &[Value], at: &Path) {
     let mut seen = HashSet::new();
     for (i, action) in actions.iter().enumerate() {
-        let given = action.as_str().unwrap_or_default();
-        if !ACTIONS.contains(&given) {
-            errs.push(FieldError::not_supported(at.index(i), given, &ACTIONS));
+        let name = action.as_str().unwrap_or_default();
+        if !ACTIONS.contains(&name) {
+            errs.push(FieldError::not_supported(at.index(i), name, &ACTIONS));
         }
-        if !seen.insert(given) {
-            errs.push(FieldError::duplicate(at.index(i), given));
+        if !seen.insert(name) {
+            errs.push(FieldError::duplicate(at.index(i), name));
         }
     }
     if seen.contains("Deny") && seen.contains("Warn") {

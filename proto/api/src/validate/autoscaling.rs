@@ -30,7 +30,7 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
     let path = Path::new("spec");
     let min = int(spec, "minReplicas");
     let max = int(spec, "maxReplicas").unwrap_or(0);
-    if let Some(min) = min.filter(|m| *m < 1) {
+    if let Some(min) = min.filter(|min| *min < 1) {
         errs.push(FieldError::invalid(path.child("minReplicas"), min, "must be greater than or equal to 1"));
     }
     if max < 1 {
@@ -54,8 +54,8 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errs.push(FieldError::forbidden(path.child("metrics"), detail));
     }
-    for (n, metric) in list(spec, "metrics").iter().enumerate() {
-        source(errs, metric, &path.child("metrics").index(n));
+    for (i, metric) in list(spec, "metrics").iter().enumerate() {
+        source(errs, metric, &path.child("metrics").index(i));
     }
 
     for direction in ["scaleUp", "scaleDown"] {
@@ -66,16 +66,16 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
 }
 
 /// Kind and name must be valid URL path segments.
-fn reference(errs: &mut Errors, of: Option<&Value>, at: &Path) {
-    let of = of.unwrap_or(&Value::Null);
+fn reference(errs: &mut Errors, object_ref: Option<&Value>, at: &Path) {
+    let object_ref = object_ref.unwrap_or(&Value::Null);
     for key in ["kind", "name"] {
-        if required(errs, of, key, at) {
-            invalid_all(errs, &at.child(key), text(of, key), names::path_segment(text(of, key)));
+        if required(errs, object_ref, key, at) {
+            invalid_all(errs, &at.child(key), text(object_ref, key), names::path_segment(text(object_ref, key)));
         }
     }
-    if text(of, "apiVersion").matches('/').count() > 1 {
+    if text(object_ref, "apiVersion").matches('/').count() > 1 {
         let detail = "must be a group and a version, such as apps/v1";
-        errs.push(FieldError::invalid(at.child("apiVersion"), text(of, "apiVersion"), detail));
+        errs.push(FieldError::invalid(at.child("apiVersion"), text(object_ref, "apiVersion"), detail));
     }
 }
 
@@ -89,18 +89,18 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
         errs.push(FieldError::not_supported(at.child("type"), kind, &SOURCES.map(|(name, _)| name)));
     }
 
-    let own = known.map(|(_, field)| *field);
-    let given: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
+    let expected_field = known.map(|(_, field)| *field);
+    let present: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
         .into_iter()
         .filter(|key| some(metric, key).is_some())
         .collect();
-    if let Some(first) = given.first() {
+    if let Some(first) = present.first() {
         metric_source(errs, first, &metric[first], &at.child(first));
     }
-    if let Some(missing) = own.filter(|own| !given.contains(own)) {
+    if let Some(missing) = expected_field.filter(|field| !present.contains(field)) {
         errs.push(FieldError::required(at.child(missing), "must populate information for the given metric source"));
     }
-    for other in given.iter().filter(|key| given.len() > 1 && Some(**key) != own) {
+    for other in present.iter().filter(|key| present.len() > 1 && Some(**key) != expected_field) {
         errs.push(FieldError::forbidden(at.child(other), "must populate the given metric source only"));
     }
 }
@@ -136,10 +136,10 @@ fn metric_source(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
     let target = source.get("target").unwrap_or(&Value::Null);
     let at = at.child("target");
     metric_target(errs, target, &at);
-    let has = |key: &str| some(target, key).is_some();
-    let has_value = has("value");
-    let has_average = has("averageValue");
-    let has_utilization = has("averageUtilization");
+    let is_set = |key: &str| some(target, key).is_some();
+    let has_value = is_set("value");
+    let has_average = is_set("averageValue");
+    let has_utilization = is_set("averageUtilization");
 
     let missing = match field {
         "object" if !has_value && !has_average => {
@@ -206,8 +206,8 @@ fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
     if policies.is_empty() {
         errs.push(FieldError::required(at.child("policies"), "must specify at least one Policy"));
     }
-    for (n, policy) in policies.iter().enumerate() {
-        let at = at.child("policies").index(n);
+    for (i, policy) in policies.iter().enumerate() {
+        let at = at.child("policies").index(i);
         one_of(errs, policy, "type", &at, &["Percent", "Pods"]);
         for key in ["value", "periodSeconds"] {
             let number = int(policy, key).unwrap_or(0);

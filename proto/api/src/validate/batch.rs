@@ -35,7 +35,7 @@ pub(crate) fn job(errs: &mut Errors, obj: &Value) {
     let path = Path::new("spec");
     generated_selector(errs, obj, spec, &path);
     spec_with_selector(errs, spec, &path);
-    if let Some(completions) = int(spec, "completions").filter(|n| *n > 0 && is_indexed(spec)) {
+    if let Some(completions) = int(spec, "completions").filter(|completions| *completions > 0 && is_indexed(spec)) {
         let last = format!("{}-{}", meta::name(obj), completions - 1);
         if !names::dns1123_label(&last).is_empty() {
             let detail = format!("will not able to create pod with invalid DNS label: {last}");
@@ -59,7 +59,7 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
         ("job-name", name),
     ];
     for (key, value) in expected {
-        match labels.and_then(|l| l.get(key)) {
+        match labels.and_then(|labels| labels.get(key)) {
             None => errs.push(FieldError::required(at.key(key), format!("must be '{value}'"))),
             Some(found) if found != value => {
                 errs.push(FieldError::invalid(at.key(key), found.clone(), format!("must be '{value}'")))
@@ -68,8 +68,10 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
         }
     }
 
-    let generated_label = |key: &str| expected.iter().find(|(k, _)| *k == key).map(|(_, v)| *v);
-    if parsed_selector(&mut Errors::new(), selector, path).is_some_and(|s| !s.matches_with(generated_label)) {
+    let generated_label = |key: &str| expected.iter().find(|(label, _)| *label == key).map(|(_, value)| *value);
+    if parsed_selector(&mut Errors::new(), selector, path)
+        .is_some_and(|selector| !selector.matches_with(generated_label))
+    {
         errs.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
     }
 }
@@ -84,7 +86,7 @@ fn spec_with_selector(errs: &mut Errors, spec: &Value, path: &Path) {
         }
         Some(selector) => parsed_selector(errs, selector, &path.child("selector")),
     };
-    if parsed.is_some_and(|s| !s.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
+    if parsed.is_some_and(|selector| !selector.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
         let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
         let at = path.child("template").child("metadata").child("labels");
         errs.push(FieldError::invalid(at, found, "`selector` does not match template `labels`"));
@@ -172,7 +174,7 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
     if some(spec, "completions").is_none() {
         errs.push(FieldError::required(path.child("completions"), "when completion mode is Indexed"));
     }
-    if let Some(parallelism) = int(spec, "parallelism").filter(|n| *n > PARALLELISM_MAX) {
+    if let Some(parallelism) = int(spec, "parallelism").filter(|parallelism| *parallelism > PARALLELISM_MAX) {
         let detail = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
         errs.push(FieldError::invalid(path.child("parallelism"), parallelism, detail));
     }
@@ -184,8 +186,8 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 
     // The status lists the failed indexes and must remain small.
-    let is_large =
-        int(spec, "completions").is_some_and(|n| n > PARALLELISM_MAX) && some(spec, "backoffLimitPerIndex").is_some();
+    let is_large = int(spec, "completions").is_some_and(|completions| completions > PARALLELISM_MAX)
+        && some(spec, "backoffLimitPerIndex").is_some();
     if is_large && some(spec, "maxFailedIndexes").is_none() {
         let detail = format!("must be specified when completions is above {PARALLELISM_MAX}");
         errs.push(FieldError::required(path.child("maxFailedIndexes"), detail));
@@ -212,7 +214,7 @@ fn failure_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
     let pod = meta::at(spec, &["template", "spec"]).unwrap_or(&Value::Null);
     let containers: Vec<&str> = ["containers", "initContainers"]
         .iter()
-        .flat_map(|key| list(pod, key).iter().map(|c| text(c, "name")))
+        .flat_map(|key| list(pod, key).iter().map(|container| text(container, "name")))
         .collect();
     for (i, rule) in rules.iter().enumerate() {
         failure_rule(errs, spec, rule, &containers, &at.index(i));
@@ -345,8 +347,8 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
     let mut ranges = Vec::new();
     let mut last = None;
     let number = |part: &str| {
-        let n: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
-        if n >= completions { Err(format!("too large index: {part:?}")) } else { Ok(n) }
+        let index: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
+        if index >= completions { Err(format!("too large index: {part:?}")) } else { Ok(index) }
     };
     let check_increasing = |before: Option<i64>, current: i64| match before {
         Some(before) if before >= current => {

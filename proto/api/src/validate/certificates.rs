@@ -18,7 +18,7 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
     let path = Path::new("status");
     let conditions = list(status, "conditions");
 
-    let is_approved = conditions.iter().any(|c| text(c, "type") == "Approved");
+    let is_approved = conditions.iter().any(|condition| text(condition, "type") == "Approved");
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.child("conditions").index(i);
@@ -45,9 +45,11 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
     }
 
     for kind in FINAL {
-        let of = |status: &Value| list(status, "conditions").iter().find(|c| text(c, "type") == kind).cloned();
-        let old_condition = of(before);
-        let new_condition = of(status);
+        let condition_in = |status: &Value| {
+            list(status, "conditions").iter().find(|condition| text(condition, "type") == kind).cloned()
+        };
+        let old_condition = condition_in(before);
+        let new_condition = condition_in(status);
         let may_write = is_approval || kind == "Failed";
         let forbidden = |verb: &str| {
             FieldError::forbidden(

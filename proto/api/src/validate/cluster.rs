@@ -50,9 +50,9 @@ pub(crate) fn node_addresses(errs: &mut Errors, obj: &Value) {
 }
 
 fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
-    let all = list(spec, "taints");
+    let taints = list(spec, "taints");
     let mut seen = HashSet::new();
-    for (i, taint) in all.iter().enumerate() {
+    for (i, taint) in taints.iter().enumerate() {
         let at = path.index(i);
         let key = text(taint, "key");
         invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
@@ -77,31 +77,31 @@ fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
 }
 
 pub(crate) fn node_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let of = |obj: &Value, key: &str| meta::at(obj, &["spec", key]).cloned().unwrap_or(Value::Null);
-    let before = of(old, "podCIDRs");
-    let after = of(new, "podCIDRs");
+    let spec_field = |obj: &Value, key: &str| meta::at(obj, &["spec", key]).cloned().unwrap_or(Value::Null);
+    let before = spec_field(old, "podCIDRs");
+    let after = spec_field(new, "podCIDRs");
     if !before.is_null() && before != after {
         let detail = "node updates may not change podCIDR except from \"\" to valid";
         errs.push(FieldError::forbidden("spec.podCIDRs", detail));
     }
 
-    let before = of(old, "providerID");
-    let after = of(new, "providerID");
+    let before = spec_field(old, "providerID");
+    let after = spec_field(new, "providerID");
     if !before.is_null() && before != after {
         let detail = "node updates may not change providerID except from \"\" to valid";
         errs.push(FieldError::forbidden("spec.providerID", detail));
     }
 
-    if of(old, "externalID") != of(new, "externalID") {
+    if spec_field(old, "externalID") != spec_field(new, "externalID") {
         errs.push(FieldError::forbidden("spec.externalID", "may not be updated"));
     }
 }
 
 fn data_keys(errs: &mut Errors, obj: &Value, field: &str) -> usize {
     let mut size = 0;
-    let mut all: Vec<(&String, &Value)> = meta::map_at(obj, &[field]).into_iter().flat_map(Map::iter).collect();
-    all.sort_by_key(|(key, _)| *key);
-    for (key, value) in all {
+    let mut sorted: Vec<(&String, &Value)> = meta::map_at(obj, &[field]).into_iter().flat_map(Map::iter).collect();
+    sorted.sort_by_key(|(key, _)| *key);
+    for (key, value) in sorted {
         invalid_all(errs, &Path::new(field).key(key), key.clone(), names::config_map_key(key));
         let text = value.as_str().unwrap_or_default();
         size += if field == "data" && obj.get("type").is_none() { text.len() } else { decoded_len(text) };
@@ -118,7 +118,7 @@ pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
     let mut duplicates: Vec<&String> = meta::map_at(obj, &["data"])
         .into_iter()
         .flat_map(Map::keys)
-        .filter(|k| binary.is_some_and(|b| b.contains_key(*k)))
+        .filter(|key| binary.is_some_and(|binary| binary.contains_key(*key)))
         .collect();
     duplicates.sort();
 
@@ -200,8 +200,8 @@ fn json_config(errs: &mut Errors, key: &str, is_present: bool, bytes: Option<Vec
     let at = Path::new("data").key(key);
     if !is_present {
         errs.push(FieldError::required(at, ""));
-    } else if let Err(e) = skiff_json::from_slice::<Map>(&bytes.unwrap_or_default()) {
-        let problem = if e.is_eof() { "unexpected end of JSON input".to_string() } else { e.to_string() };
+    } else if let Err(error) = skiff_json::from_slice::<Map>(&bytes.unwrap_or_default()) {
+        let problem = if error.is_eof() { "unexpected end of JSON input".to_string() } else { error.to_string() };
         errs.push(FieldError::invalid(at, "<secret contents redacted>", problem));
     }
 }

@@ -31,9 +31,9 @@ pub(super) fn standard(errs: &mut Errors, status: &Value, path: &Path) {
 }
 
 fn reason(value: &str) -> Vec<String> {
-    let is_valid = value.starts_with(|c: char| c.is_ascii_alphabetic())
+    let is_valid = value.starts_with(|character: char| character.is_ascii_alphabetic())
         && !value.ends_with([',', ':'])
-        && value.chars().all(|c| c.is_ascii_alphanumeric() || "_,:".contains(c));
+        && value.chars().all(|character| character.is_ascii_alphanumeric() || "_,:".contains(character));
     let problem = "must start with a letter, consist of letters, digits, '_', ',' or ':', and not end with ',' or ':'";
     if is_valid { Vec::new() } else { vec![problem.into()] }
 }

@@ -53,9 +53,9 @@ pub(crate) fn slice(errs: &mut Errors, object: &Value) {
 }
 
 /// Exactly one of `keys` must select the nodes that can use the devices.
-fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
+fn nodes(errs: &mut Errors, parent: &Value, keys: &[&str], at: &Path) {
     let mut count = 0;
-    for (key, value) in keys.iter().filter_map(|key| Some((key, some(of, key)?))) {
+    for (key, value) in keys.iter().filter_map(|key| Some((key, some(parent, key)?))) {
         if *value == false || *value == "" {
             errs.push(FieldError::invalid(at.child(key), value.clone(), "must be unset rather than false or empty"));
         } else {
@@ -70,8 +70,8 @@ fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
         _ => errs.push(FieldError::invalid(at, Value::Null, format!("{}, but multiple fields are set", detail()))),
     }
 
-    formatted_or_empty(errs, of, "nodeName", at, names::dns1123_subdomain);
-    if let Some(selector) = some(of, "nodeSelector") {
+    formatted_or_empty(errs, parent, "nodeName", at, names::dns1123_subdomain);
+    if let Some(selector) = some(parent, "nodeSelector") {
         node_selector(errs, selector, &at.child("nodeSelector"));
     }
 }
@@ -148,11 +148,11 @@ fn attribute(errs: &mut Errors, attribute: &Value, at: &Path) {
     });
 }
 
-fn counters(errs: &mut Errors, of: &Value, at: &Path) {
-    if entries(of, "counters").next().is_none() {
+fn counters(errs: &mut Errors, parent: &Value, at: &Path) {
+    if entries(parent, "counters").next().is_none() {
         errs.push(FieldError::required(at.child("counters"), ""));
     }
-    for (name, _) in entries(of, "counters") {
+    for (name, _) in entries(parent, "counters") {
         invalid_all(errs, &entry_path(&at.child("counters"), name, 63), name, names::dns1123_label(name));
     }
 }

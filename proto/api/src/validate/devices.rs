@@ -30,24 +30,24 @@ type Requests<'a> = HashMap<&'a str, HashSet<&'a str>>;
 /// The items of a list, or none if it is too long.
 pub(super) fn bounded<'a>(
     errs: &mut Errors,
-    of: &'a Value,
+    parent: &'a Value,
     key: &'a str,
     max: usize,
     at: &Path,
 ) -> Vec<(&'a Value, Path)> {
-    at_most(errs, of, key, at, max);
-    indexed(of, key, at).take_while(|_| list(of, key).len() <= max).collect()
+    at_most(errs, parent, key, at, max);
+    indexed(parent, key, at).take_while(|_| list(parent, key).len() <= max).collect()
 }
 
 /// Like [`bounded`], for items with unique names.
 pub(super) fn named<'a>(
     errs: &mut Errors,
-    of: &'a Value,
+    parent: &'a Value,
     key: &'a str,
     max: usize,
     at: &Path,
 ) -> Vec<(&'a Value, Path)> {
-    let items = bounded(errs, of, key, max, at);
+    let items = bounded(errs, parent, key, max, at);
     let mut seen = HashSet::new();
     for (item, at) in &items {
         formatted(errs, item, "name", at, names::dns1123_label);
@@ -58,9 +58,9 @@ pub(super) fn named<'a>(
     items
 }
 
-pub(super) fn driver(errs: &mut Errors, of: &Value, at: &Path) {
-    if required(errs, of, "driver", at) {
-        super::sources::driver_name(errs, text(of, "driver"), &at.child("driver"));
+pub(super) fn driver(errs: &mut Errors, parent: &Value, at: &Path) {
+    if required(errs, parent, "driver", at) {
+        super::sources::driver_name(errs, text(parent, "driver"), &at.child("driver"));
     }
 }
 
@@ -81,8 +81,8 @@ pub(super) fn attribute_name(name: &str) -> Vec<String> {
     problems
 }
 
-fn selectors(errs: &mut Errors, of: &Value, at: &Path) {
-    for (selector, at) in bounded(errs, of, "selectors", ITEMS_MAX, at) {
+fn selectors(errs: &mut Errors, parent: &Value, at: &Path) {
+    for (selector, at) in bounded(errs, parent, "selectors", ITEMS_MAX, at) {
         let at = at.child("cel");
         let Some(cel) = some(selector, "cel") else {
             errs.push(FieldError::required(at, ""));
@@ -100,8 +100,8 @@ fn selectors(errs: &mut Errors, of: &Value, at: &Path) {
 }
 
 /// Validates an opaque JSON object for a driver.
-fn document(errs: &mut Errors, of: &Value, key: &str, at: &Path) {
-    match some(of, key) {
+fn document(errs: &mut Errors, parent: &Value, key: &str, at: &Path) {
+    match some(parent, key) {
         None => errs.push(FieldError::required(at.child(key), "")),
         Some(value) if !value.is_object() => {
             errs.push(FieldError::invalid_without_value(at.child(key), "must be a valid JSON object"))
@@ -163,7 +163,9 @@ fn requests(claim: &Value) -> Requests<'_> {
 
 fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &Path) {
     let (request, alternative) = name.split_once('/').map_or((name, None), |(request, other)| (request, Some(other)));
-    let is_known = known.get(request).is_some_and(|all| alternative.is_none_or(|subrequest| all.contains(subrequest)));
+    let is_known = known
+        .get(request)
+        .is_some_and(|subrequests| alternative.is_none_or(|subrequest| subrequests.contains(subrequest)));
     if !is_known {
         let detail =
             "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
@@ -171,9 +173,9 @@ fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &P
     }
 }
 
-fn request_references(errs: &mut Errors, of: &Value, known: &Requests<'_>, at: &Path) {
+fn request_references(errs: &mut Errors, parent: &Value, known: &Requests<'_>, at: &Path) {
     let mut seen = HashSet::new();
-    for (name, at) in bounded(errs, of, "requests", ITEMS_MAX, at) {
+    for (name, at) in bounded(errs, parent, "requests", ITEMS_MAX, at) {
         request_reference(errs, name.as_str().unwrap_or_default(), known, &at);
         if !seen.insert(name) {
             errs.push(FieldError::duplicate(at, name.clone()));
@@ -225,7 +227,7 @@ pub(crate) fn claim(errs: &mut Errors, object: &Value) {
 /// An allocation may be set or cleared, but not modified.
 pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
     let status = field(new, "status");
-    let was = field(old, "status");
+    let old_status = field(old, "status");
     let at = Path::new("status");
     let mut seen = HashSet::new();
     for (user, at) in bounded(errs, status, "reservedFor", USERS_MAX, &at) {
@@ -237,14 +239,14 @@ pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
         }
     }
 
-    match (some(status, "allocation"), some(was, "allocation")) {
+    match (some(status, "allocation"), some(old_status, "allocation")) {
         (None, _) if !list(status, "reservedFor").is_empty() => {
             let detail = "may not be specified when `allocated` is not set";
             errs.push(FieldError::forbidden(at.child("reservedFor"), detail));
         }
-        (Some(_), Some(_)) => immutable(errs, status, was, "allocation", &at),
-        (Some(given), None) => {
-            allocation(errs, given, &requests(field(field(new, "spec"), "devices")), &at.child("allocation"))
+        (Some(_), Some(_)) => immutable(errs, status, old_status, "allocation", &at),
+        (Some(allocated), None) => {
+            allocation(errs, allocated, &requests(field(field(new, "spec"), "devices")), &at.child("allocation"))
         }
         (None, _) => {}
     }
@@ -277,7 +279,7 @@ fn device_identity(errs: &mut Errors, device: &Value, at: &Path) {
     formatted(errs, device, "device", at, names::dns1123_label);
     formatted_if_set(errs, device, "shareID", at, |id| {
         let is_uuid = id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-            && id.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f' | '-'));
+            && id.chars().all(|character| matches!(character, '0'..='9' | 'a'..='f' | '-'));
         if is_uuid { Vec::new() } else { vec!["must be a UUID in lower case".into()] }
     });
 }

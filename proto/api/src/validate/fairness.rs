@@ -16,7 +16,7 @@ const HASH_BITS_MAX: u32 = 60;
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 /// A mandatory object must match its bootstrap spec.
-fn fixed(errs: &mut Errors, object: &Value, all: &[Value], changes: Option<&str>) {
+fn check_mandatory(errs: &mut Errors, object: &Value, mandatory: &[Value], changes: Option<&str>) {
     let name = meta::name(object);
     if !fairness::is_mandatory(name) {
         return;
@@ -29,7 +29,7 @@ fn fixed(errs: &mut Errors, object: &Value, all: &[Value], changes: Option<&str>
         }
         spec
     };
-    if all.iter().any(|builtin| meta::name(builtin) == name && without(builtin) != without(object)) {
+    if mandatory.iter().any(|builtin| meta::name(builtin) == name && without(builtin) != without(object)) {
         let exception = changes.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
         let detail = format!("spec of '{name}'{exception} must equal the fixed value");
         errs.push(FieldError::invalid("spec", shown(object, "spec"), detail));
@@ -70,7 +70,7 @@ pub(crate) fn flow_schema(errs: &mut Errors, object: &Value) {
     for (i, rule) in list(&spec, "rules").iter().enumerate() {
         policy_rule(errs, rule, &path.child("rules").index(i));
     }
-    fixed(errs, object, &fairness::schemas(), None);
+    check_mandatory(errs, object, &fairness::schemas(), None);
     conditions(errs, object);
 }
 
@@ -100,22 +100,23 @@ fn policy_rule(errs: &mut Errors, rule: &Value, path: &Path) {
 fn subject(errs: &mut Errors, subject: &Value, path: &Path) {
     const KINDS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
     let kind = text(subject, "kind");
-    let Some((_, own)) = KINDS.iter().find(|(name, _)| *name == kind) else {
+    let Some((_, kind_field)) = KINDS.iter().find(|(name, _)| *name == kind) else {
         errs.push(FieldError::not_supported(path.child("kind"), kind, &KINDS.map(|(name, _)| name)));
         return;
     };
 
-    match some(subject, own) {
-        None => {
-            errs.push(FieldError::required(path.child(own), format!("{own} is required when subject kind is '{kind}'")))
-        }
-        Some(named) => subject_name(errs, named, *own == "serviceAccount", &path.child(own)),
+    match some(subject, kind_field) {
+        None => errs.push(FieldError::required(
+            path.child(kind_field),
+            format!("{kind_field} is required when subject kind is '{kind}'"),
+        )),
+        Some(named) => subject_name(errs, named, *kind_field == "serviceAccount", &path.child(kind_field)),
     }
 
     // Upstream's order: service account, user, group.
     for at in [1, 2, 0] {
         let (other, field) = KINDS[at];
-        if field != *own && some(subject, field).is_some() {
+        if field != *kind_field && some(subject, field).is_some() {
             let detail = format!("{field} is forbidden when subject kind is not '{other}'");
             errs.push(FieldError::forbidden(path.child(field), detail));
         }
@@ -142,23 +143,23 @@ fn subject_name(errs: &mut Errors, named: &Value, is_account: bool, path: &Path)
 /// Returns whether the list contains `*`, which must then be its only entry. `others` names the other entries in the
 /// error.
 fn wildcard(errs: &mut Errors, rule: &Value, key: &str, others: &str, path: &Path) -> bool {
-    let all = list(rule, key);
-    let has_wildcard = all.iter().any(|entry| entry == "*");
-    if has_wildcard && all.len() > 1 {
+    let values = list(rule, key);
+    let has_wildcard = values.iter().any(|entry| entry == "*");
+    if has_wildcard && values.len() > 1 {
         let detail = format!("if '*' is present, must not specify other {others}");
-        errs.push(FieldError::invalid(path.child(key), json!(all), detail));
+        errs.push(FieldError::invalid(path.child(key), json!(values), detail));
     }
     has_wildcard
 }
 
 fn verbs(errs: &mut Errors, rule: &Value, path: &Path) {
-    let all = list(rule, "verbs");
-    if all.is_empty() {
+    let verbs = list(rule, "verbs");
+    if verbs.is_empty() {
         errs.push(FieldError::required(path.child("verbs"), "verbs must contain at least one value"));
     } else if !wildcard(errs, rule, "verbs", "verbs", path)
-        && !all.iter().all(|verb| verb.as_str().is_some_and(|verb| VERBS.contains(&verb)))
+        && !verbs.iter().all(|verb| verb.as_str().is_some_and(|verb| VERBS.contains(&verb)))
     {
-        errs.push(FieldError::not_supported(path.child("verbs"), json!(all), &VERBS));
+        errs.push(FieldError::not_supported(path.child("verbs"), json!(verbs), &VERBS));
     }
 }
 
@@ -188,12 +189,12 @@ fn resource_rule(errs: &mut Errors, rule: &Value, path: &Path) {
 
 fn path_rule(errs: &mut Errors, rule: &Value, path: &Path) {
     verbs(errs, rule, path);
-    let all = list(rule, "nonResourceURLs");
+    let urls = list(rule, "nonResourceURLs");
     let key = "nonResourceURLs";
-    if all.is_empty() {
+    if urls.is_empty() {
         errs.push(FieldError::required(path.child(key), "nonResourceURLs must contain at least one value"));
     } else if !wildcard(errs, rule, key, "non-resource URLs", path) {
-        for (i, url) in all.iter().enumerate() {
+        for (i, url) in urls.iter().enumerate() {
             let url = url.as_str().unwrap_or_default();
             if let Some(detail) = path_problem(url) {
                 errs.push(FieldError::invalid(path.child(key).index(i), url, detail));
@@ -248,7 +249,9 @@ pub(crate) fn level(errs: &mut Errors, object: &Value) {
             if limited.is_some() {
                 errs.push(FieldError::forbidden(path.child("limited"), "must be nil if the type is not Limited"));
             }
-            exempt.iter().for_each(|exempt| shares(errs, exempt, &path.child("exempt")));
+            if let Some(exempt) = exempt {
+                shares(errs, exempt, &path.child("exempt"));
+            }
         }
         "Limited" => {
             if exempt.is_some() {
@@ -258,14 +261,14 @@ pub(crate) fn level(errs: &mut Errors, object: &Value) {
                 None => {
                     errs.push(FieldError::required(path.child("limited"), "must not be empty when type is Limited"))
                 }
-                Some(limited) => self::limited(errs, limited, &path.child("limited")),
+                Some(limited) => check_limited(errs, limited, &path.child("limited")),
             }
         }
         "" => errs.push(FieldError::required(path.child("type"), "")),
         other => errs.push(FieldError::not_supported(path.child("type"), other, &["Exempt", "Limited"])),
     }
 
-    fixed(errs, object, &fairness::levels(), (name == "exempt").then_some("exempt"));
+    check_mandatory(errs, object, &fairness::levels(), (name == "exempt").then_some("exempt"));
     conditions(errs, object);
 }
 
@@ -288,7 +291,7 @@ fn lendable(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-fn limited(errs: &mut Errors, spec: &Value, path: &Path) {
+fn check_limited(errs: &mut Errors, spec: &Value, path: &Path) {
     nominal(errs, spec, path);
     limit_response(errs, &shown(spec, "limitResponse"), &path.child("limitResponse"));
     lendable(errs, spec, path);

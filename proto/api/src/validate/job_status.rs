@@ -15,22 +15,24 @@ const FAILURE_TARGET: &str = "FailureTarget";
 const SUCCESS: &str = "SuccessCriteriaMet";
 
 fn is_condition_true(status: &Value, kind: &str) -> bool {
-    list(status, "conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == "True")
+    list(status, "conditions")
+        .iter()
+        .any(|condition| text(condition, "type") == kind && text(condition, "status") == "True")
 }
 
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
     let status = field(new, "status");
-    let was = field(old, "status");
+    let old_status = field(old, "status");
     let path = Path::new("status");
-    counts(errs, spec, status, was, &path);
-    conditions(errs, status, was, &path.child("conditions"));
-    times(errs, spec, status, was, &path);
+    counts(errs, spec, status, old_status, &path);
+    conditions(errs, status, old_status, &path.child("conditions"));
+    times(errs, spec, status, old_status, &path);
     indexes(errs, spec, status, &path);
 }
 
-fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
-    let count = |of: &Value, key: &str| int(of, key).unwrap_or(0);
+fn counts(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
+    let count = |status: &Value, key: &str| int(status, key).unwrap_or(0);
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
         non_negative(errs, status, key, path);
     }
@@ -62,19 +64,19 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
     // An indexed Job that is scaled down loses the indexes that are out of range.
     let may_shrink = text(spec, "completionMode") == "Indexed"
         && (int(spec, "completions") == int(spec, "parallelism")
-            || index_ranges(text(was, "completedIndexes"), int(spec, "completions").unwrap_or(0)).is_err());
+            || index_ranges(text(old_status, "completedIndexes"), int(spec, "completions").unwrap_or(0)).is_err());
     for key in ["failed", "succeeded"] {
-        if count(status, key) < count(was, key) && !(key == "succeeded" && may_shrink) {
+        if count(status, key) < count(old_status, key) && !(key == "succeeded" && may_shrink) {
             let detail = format!("cannot decrease the {key} counter");
             errs.push(FieldError::invalid(path.child(key), count(status, key), detail));
         }
     }
 }
 
-fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
+fn conditions(errs: &mut Errors, status: &Value, old_status: &Value, path: &Path) {
     let mut reject = |detail: String| errs.push(FieldError::invalid_without_value(path, detail));
     for kind in [COMPLETE, FAILED, FAILURE_TARGET, SUCCESS] {
-        if is_condition_true(was, kind) && !is_condition_true(status, kind) {
+        if is_condition_true(old_status, kind) && !is_condition_true(status, kind) {
             reject(format!("cannot disable the {kind}=True condition"));
         }
     }
@@ -92,8 +94,8 @@ fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
     }
 }
 
-fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
-    let time = |of: &Value, key: &str| meta::time_at(of, &[key]);
+fn times(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
+    let time = |status: &Value, key: &str| meta::time_at(status, &[key]);
     let start = time(status, "startTime");
     let end = time(status, "completionTime");
     let problem = match (end, is_condition_true(status, COMPLETE)) {
@@ -101,13 +103,13 @@ fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Pa
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
         (Some(_), true) if end < start => Some("must be equal to or after `startTime`"),
         (None, false) => None,
-        _ => time(was, "completionTime").filter(|before| Some(*before) != end).map(|_| IMMUTABLE),
+        _ => time(old_status, "completionTime").filter(|before| Some(*before) != end).map(|_| IMMUTABLE),
     };
     if let Some(detail) = problem {
         errs.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
     }
-    let is_paused = flag(spec, "suspend") || is_condition_true(was, "Suspended");
-    if !is_paused && time(was, "startTime").is_some_and(|before| Some(before) != start) {
+    let is_paused = flag(spec, "suspend") || is_condition_true(old_status, "Suspended");
+    if !is_paused && time(old_status, "startTime").is_some_and(|before| Some(before) != start) {
         errs.push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
     }
 }

@@ -20,11 +20,11 @@ pub(crate) fn network_policy(errs: &mut Errors, obj: &Value) {
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         for (i, rule) in list(spec, direction).iter().enumerate() {
             let at = path.child(direction).index(i);
-            for (j, port) in list(rule, "ports").iter().enumerate() {
-                policy_port(errs, port, &at.child("ports").index(j));
+            for (port_index, port) in list(rule, "ports").iter().enumerate() {
+                policy_port(errs, port, &at.child("ports").index(port_index));
             }
-            for (j, peer) in list(rule, peers).iter().enumerate() {
-                policy_peer(errs, peer, &at.child(peers).index(j));
+            for (peer_index, peer) in list(rule, peers).iter().enumerate() {
+                policy_peer(errs, peer, &at.child(peers).index(peer_index));
             }
         }
     }
@@ -109,8 +109,8 @@ fn ip_block(errs: &mut Errors, block: &Value, path: &Path) {
 }
 
 fn is_strictly_inside(inner: &str, outer: &str) -> bool {
-    let both = skiff_types::cidr::parse_network(inner).zip(skiff_types::cidr::parse_network(outer));
-    both.is_some_and(|(inner, outer)| outer.contains(&inner) && inner.prefix_len() > outer.prefix_len())
+    let networks = skiff_types::cidr::parse_network(inner).zip(skiff_types::cidr::parse_network(outer));
+    networks.is_some_and(|(inner, outer)| outer.contains(&inner) && inner.prefix_len() > outer.prefix_len())
 }
 
 pub(crate) fn ingress(errs: &mut Errors, obj: &Value, is_new: bool) {
@@ -131,9 +131,9 @@ pub(crate) fn ingress(errs: &mut Errors, obj: &Value, is_new: bool) {
     }
 
     for (i, tls) in list(spec, "tls").iter().enumerate() {
-        for (j, host) in list(tls, "hosts").iter().enumerate() {
+        for (host_index, host) in list(tls, "hosts").iter().enumerate() {
             let host = host.as_str().unwrap_or_default();
-            host_name(errs, host, &path.child("tls").index(i).child("hosts").index(j));
+            host_name(errs, host, &path.child("tls").index(i).child("hosts").index(host_index));
         }
         let secret = text(tls, "secretName");
         if !secret.is_empty() {
@@ -278,13 +278,13 @@ pub(crate) fn ingress_class(errs: &mut Errors, obj: &Value) {
     let Some(parameters) = some(spec, "parameters") else { return };
     let at = path.child("parameters");
     typed_reference(errs, parameters, &at);
-    let namespaced = some(parameters, "namespace").is_some();
+    let is_namespaced = some(parameters, "namespace").is_some();
     match text(parameters, "scope") {
-        "Cluster" if namespaced => {
+        "Cluster" if is_namespaced => {
             let detail = "`parameters.scope` is set to 'Cluster'";
             errs.push(FieldError::forbidden(at.child("namespace"), detail));
         }
-        "Namespace" if !namespaced => {
+        "Namespace" if !is_namespaced => {
             let detail = "`parameters.scope` is set to 'Namespace'";
             errs.push(FieldError::required(at.child("namespace"), detail));
         }
@@ -361,16 +361,18 @@ pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
 pub(crate) fn service_ranges_update(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("spec").child("cidrs");
     let ranges = meta::list_at(new, &["spec", "cidrs"]);
-    let had = meta::list_at(old, &["spec", "cidrs"]);
-    let added = had.len() == 1 && ranges.len() == 2;
-    if ranges.len() != had.len() && !added {
+    let old_ranges = meta::list_at(old, &["spec", "cidrs"]);
+    let is_added = old_ranges.len() == 1 && ranges.len() == 2;
+    if ranges.len() != old_ranges.len() && !is_added {
         errs.push(FieldError::invalid(path, json!(ranges), IMMUTABLE));
         return;
     }
-    for (i, (is, _)) in ranges.iter().zip(had).enumerate().filter(|(_, (is, was))| is != was) {
-        errs.push(FieldError::invalid(path.index(i), is.clone(), IMMUTABLE));
+    for (i, (new_range, _)) in
+        ranges.iter().zip(old_ranges).enumerate().filter(|(_, (new_range, old_range))| new_range != old_range)
+    {
+        errs.push(FieldError::invalid(path.index(i), new_range.clone(), IMMUTABLE));
     }
-    if added {
+    if is_added {
         service_ranges(errs, new);
     }
 }

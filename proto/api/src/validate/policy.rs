@@ -46,9 +46,9 @@ pub(crate) fn disruption_budget_status(errs: &mut Errors, obj: &Value) {
 
 fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
     let map = meta::map_at(holder, &[key]).into_iter().flat_map(Map::iter);
-    let mut all: Vec<_> = map.filter_map(|(name, value)| Some((name, Quantity::from_value(value)?))).collect();
-    all.sort_by_key(|(name, _)| *name);
-    all
+    let mut amounts: Vec<_> = map.filter_map(|(name, value)| Some((name, Quantity::from_value(value)?))).collect();
+    amounts.sort_by_key(|(name, _)| *name);
+    amounts
 }
 
 /// Standard quota resource names, which have no domain.
@@ -118,8 +118,8 @@ fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
     let unfit: HashSet<&str> =
         SCOPES.into_iter().filter(|scope| resources.iter().any(|resource| !scope_fits(scope, resource))).collect();
     let at = path.child("scopes");
-    let all: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
-    for scope in &all {
+    let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
+    for scope in &scopes {
         if !SCOPES.contains(scope) {
             invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope");
         }
@@ -127,7 +127,7 @@ fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
             invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope applied to resource");
         }
     }
-    if conflict(&all.into_iter().collect()) {
+    if conflict(&scopes.into_iter().collect()) {
         invalid_among(errs, &at, list(spec, "scopes"), "conflicting scopes");
     }
     scope_selector(errs, spec, &unfit, path);
@@ -226,13 +226,13 @@ pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
 
         if kind == "Pod" {
             for key in ["default", "defaultRequest"] {
-                if meta::map_at(limit, &[key]).is_some_and(|m| !m.is_empty()) {
+                if meta::map_at(limit, &[key]).is_some_and(|amounts| !amounts.is_empty()) {
                     errs.push(FieldError::forbidden(at.child(key), "may not be specified when `type` is 'Pod'"));
                 }
             }
         }
-        let has = |key: &str| meta::at(limit, &[key, "storage"]).is_some();
-        if kind == "PersistentVolumeClaim" && !has("min") && !has("max") {
+        let has_storage = |key: &str| meta::at(limit, &[key, "storage"]).is_some();
+        if kind == "PersistentVolumeClaim" && !has_storage("min") && !has_storage("max") {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
             errs.push(FieldError::required(at.child("limits"), detail));
         }
@@ -267,11 +267,11 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
         .flat_map(|key| amounts(limit, key).into_iter().map(|(name, _)| name))
         .collect();
     for name in keys {
-        let of = |key: &str| meta::at(limit, &[key, name.as_str()]).and_then(Quantity::from_value);
-        let min = of("min");
-        let max = of("max");
-        let default = of("default");
-        let request = of("defaultRequest");
+        let amount = |key: &str| meta::at(limit, &[key, name.as_str()]).and_then(Quantity::from_value);
+        let min = amount("min");
+        let max = amount("max");
+        let default = amount("default");
+        let request = amount("defaultRequest");
 
         // Each entry: field, reported value, lesser, greater, and their names.
         let pairs = [
@@ -299,7 +299,7 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
             errs.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
         }
 
-        let Some(ratio) = of("maxLimitRequestRatio") else { continue };
+        let Some(ratio) = amount("maxLimitRequestRatio") else { continue };
         let at = path.child("maxLimitRequestRatio").key(name);
         if ratio < Quantity::from_units(1, ratio.format()) {
             errs.push(FieldError::invalid(&at, ratio.to_string(), format!("ratio {ratio} is less than 1")));

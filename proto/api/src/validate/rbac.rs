@@ -106,8 +106,8 @@ fn role_subject(errs: &mut Errors, subject: &Value, namespaced: bool, path: &Pat
 /// A binding's `roleRef` is immutable.
 pub(crate) fn binding_update(errs: &mut Errors, new: &Value, old: &Value) {
     if new.get("roleRef") != old.get("roleRef") {
-        let of = |key: &str| meta::str_at(new, &["roleRef", key]).to_string();
-        let shown = json!({"APIGroup": of("apiGroup"), "Kind": of("kind"), "Name": of("name")});
+        let role_ref = |key: &str| meta::str_at(new, &["roleRef", key]).to_string();
+        let shown = json!({"APIGroup": role_ref("apiGroup"), "Kind": role_ref("kind"), "Name": role_ref("name")});
         errs.push(FieldError::invalid("roleRef", shown, "cannot change roleRef"));
     }
 }

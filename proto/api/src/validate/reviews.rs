@@ -28,8 +28,8 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
         errs.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
     }
     for key in ["fieldSelector", "labelSelector"] {
-        if let Some(given) = resource.and_then(|resource| some(resource, key)) {
-            selector(&mut errs, given, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
+        if let Some(requested) = resource.and_then(|resource| some(resource, key)) {
+            selector(&mut errs, requested, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
         }
     }
 
@@ -38,8 +38,14 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
         errs.push(FieldError::invalid_without_value("metadata", "must be empty"));
     }
     if let Some(namespace) = namespace {
-        if let Some(given) = resource.map(|resource| text(resource, "namespace")).filter(|given| *given != namespace) {
-            errs.push(FieldError::invalid("spec.resourceAttributes.namespace", given, "must match metadata.namespace"));
+        if let Some(requested) =
+            resource.map(|resource| text(resource, "namespace")).filter(|requested| *requested != namespace)
+        {
+            errs.push(FieldError::invalid(
+                "spec.resourceAttributes.namespace",
+                requested,
+                "must match metadata.namespace",
+            ));
         }
         if let Some(other) = other {
             let detail = "disallowed on this kind of request";

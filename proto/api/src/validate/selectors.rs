@@ -37,9 +37,9 @@ pub(crate) fn label_requirement(errs: &mut Errors, term: &Value, at: &Path) {
 
     let key = text(term, "key");
     invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
-    for (j, value) in values.iter().enumerate() {
+    for (value_index, value) in values.iter().enumerate() {
         let value = value.as_str().unwrap_or_default();
-        invalid_all(errs, &at.child("values").index(j), value, names::label_value(value));
+        invalid_all(errs, &at.child("values").index(value_index), value, names::label_value(value));
     }
 }
 
@@ -54,8 +54,8 @@ pub(crate) fn node_selector(errs: &mut Errors, selector: &Value, path: &Path) {
     for (i, term) in terms.iter().enumerate() {
         node_selector_term(errs, term, &at.index(i));
         for (requirement, at) in indexed(term, "matchExpressions", &at.index(i)) {
-            for (j, value) in strings(requirement, "values").enumerate() {
-                invalid_all(errs, &at.child("values").index(j), value, names::label_value(value));
+            for (value_index, value) in strings(requirement, "values").enumerate() {
+                invalid_all(errs, &at.child("values").index(value_index), value, names::label_value(value));
             }
         }
     }
@@ -87,8 +87,8 @@ pub(crate) fn node_selector_term(errs: &mut Errors, term: &Value, path: &Path) {
             errs.push(FieldError::invalid(at.child("key"), key, "not a valid field selector key"));
             continue;
         }
-        for (j, name) in strings(requirement, "values").enumerate() {
-            invalid_all(errs, &at.child("values").index(j), name, names::dns1123_subdomain(name));
+        for (value_index, name) in strings(requirement, "values").enumerate() {
+            invalid_all(errs, &at.child("values").index(value_index), name, names::dns1123_subdomain(name));
         }
     }
 }

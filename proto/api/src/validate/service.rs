@@ -93,12 +93,12 @@ fn external_name(errs: &mut Errors, spec: &Value, path: &Path) {
 }
 
 fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
-    let all = list(spec, "ports");
+    let ports = list(spec, "ports");
     let mut seen = HashSet::new();
-    for (i, port) in all.iter().enumerate() {
+    for (i, port) in ports.iter().enumerate() {
         let at = path.index(i);
         let name = text(port, "name");
-        if all.len() > 1 && name.is_empty() {
+        if ports.len() > 1 && name.is_empty() {
             errs.push(FieldError::required(at.child("name"), ""));
         } else if !name.is_empty() {
             invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
@@ -117,7 +117,7 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 
     let mut seen = HashSet::new();
-    for (i, port) in all.iter().enumerate() {
+    for (i, port) in ports.iter().enumerate() {
         if !seen.insert((text(port, "protocol"), int(port, "port"))) {
             // Matches how upstream prints the compared value.
             let shown = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
@@ -133,7 +133,7 @@ fn affinity(errs: &mut Errors, spec: &Value, path: &Path) {
     let at = path.child("sessionAffinityConfig");
     match (text(spec, "sessionAffinity"), config) {
         ("ClientIP", config) => {
-            let seconds = config.and_then(|c| meta::i64_at(c, &["clientIP", "timeoutSeconds"]));
+            let seconds = config.and_then(|config| meta::i64_at(config, &["clientIP", "timeoutSeconds"]));
             match seconds {
                 None => errs.push(FieldError::required(&at, "when session affinity type is ClientIP")),
                 Some(seconds) if seconds <= 0 || seconds > AFFINITY_SECONDS_MAX => {
@@ -175,7 +175,7 @@ fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
     let kind = text(spec, "type");
     let mut seen = HashSet::new();
     for (i, port) in list(spec, "ports").iter().enumerate() {
-        let Some(number) = int(port, "nodePort").filter(|n| *n != 0) else { continue };
+        let Some(number) = int(port, "nodePort").filter(|number| *number != 0) else { continue };
         let at = path.child("ports").index(i).child("nodePort");
         if kind == "ClusterIP" {
             errs.push(FieldError::forbidden(at, "may not be used when `type` is 'ClusterIP'"));
@@ -330,8 +330,8 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         errs.push(FieldError::invalid(path.child("clusterIPs").index(0), shown(spec, "clusterIPs"), detail));
     }
 
-    let both_balanced = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
-    if both_balanced && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
+    let are_both_balanced = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
+    if are_both_balanced && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
         let detail = "may not change once set";
         errs.push(FieldError::invalid(path.child("loadBalancerClass"), shown(spec, "loadBalancerClass"), detail));
     }
@@ -386,11 +386,11 @@ pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
         }
 
         for name in ["addresses", "notReadyAddresses"] {
-            for (j, address) in list(subset, name).iter().enumerate() {
-                let at = at.child(name).index(j);
+            for (address_index, address) in list(subset, name).iter().enumerate() {
+                let at = at.child(name).index(address_index);
                 let ip = text(address, "ip");
                 let problems = names::ip(ip);
-                let valid = problems.is_empty();
+                let is_valid = problems.is_empty();
                 invalid_all(errs, &at.child("ip"), ip, problems);
                 if !text(address, "hostname").is_empty() {
                     let host = text(address, "hostname");
@@ -399,15 +399,15 @@ pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
                 if let Some(node) = some(address, "nodeName").and_then(Value::as_str) {
                     invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
                 }
-                if valid {
+                if is_valid {
                     non_special_ip(errs, ip, &at.child("ip"));
                 }
             }
         }
 
         let ports = list(subset, "ports");
-        for (j, port) in ports.iter().enumerate() {
-            let at = at.child("ports").index(j);
+        for (port_index, port) in ports.iter().enumerate() {
+            let at = at.child("ports").index(port_index);
             let name = text(port, "name");
             if ports.len() > 1 && name.is_empty() {
                 errs.push(FieldError::required(at.child("name"), ""));
@@ -446,8 +446,8 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
         } else if addresses.len() > ENDPOINT_ADDRESSES_MAX {
             errs.push(FieldError::too_many(at.child("addresses"), addresses.len(), ENDPOINT_ADDRESSES_MAX));
         }
-        for (j, address) in addresses.iter().enumerate() {
-            slice_address(errs, address.as_str().unwrap_or_default(), family, &at.child("addresses"), j);
+        for (address_index, address) in addresses.iter().enumerate() {
+            slice_address(errs, address.as_str().unwrap_or_default(), family, &at.child("addresses"), address_index);
         }
 
         if let Some(node) = some(endpoint, "nodeName").and_then(Value::as_str) {
@@ -456,8 +456,8 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
         if let Some(host) = some(endpoint, "hostname").and_then(Value::as_str) {
             invalid_all(errs, &at.child("hostname"), host, names::dns1123_label(host));
         }
-        if let Some(all) = some(endpoint, "hints") {
-            hints(errs, all, &at.child("hints"));
+        if let Some(endpoint_hints) = some(endpoint, "hints") {
+            hints(errs, endpoint_hints, &at.child("hints"));
         }
     }
     slice_ports(errs, obj);

@@ -27,7 +27,7 @@ fn access_modes(errs: &mut Errors, spec: &Value, path: &Path) {
             errs.push(FieldError::not_supported(&at, *mode, &ACCESS_MODES));
         }
     }
-    if named.contains(&"ReadWriteOncePod") && named.iter().any(|m| *m != "ReadWriteOncePod") {
+    if named.contains(&"ReadWriteOncePod") && named.iter().any(|mode| *mode != "ReadWriteOncePod") {
         errs.push(FieldError::forbidden(&at, "may not use ReadWriteOncePod with other access modes"));
     }
 }
@@ -47,7 +47,7 @@ pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
         Some(_) => {}
     }
 
-    if let Some(class) = some(spec, "storageClassName").and_then(Value::as_str).filter(|c| !c.is_empty()) {
+    if let Some(class) = some(spec, "storageClassName").and_then(Value::as_str).filter(|class| !class.is_empty()) {
         invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
     one_of_if_set(errs, spec, "volumeMode", path, &["Block", "Filesystem"]);
@@ -105,7 +105,10 @@ pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
         }
         if is_bound {
             spec.shift_remove("volumeAttributesClassName");
-            let requests = spec.get_mut("resources").and_then(|r| r.get_mut("requests")).and_then(Value::as_object_mut);
+            let requests = spec
+                .get_mut("resources")
+                .and_then(|resources| resources.get_mut("requests"))
+                .and_then(Value::as_object_mut);
             if let Some(requests) = requests {
                 requests.shift_remove("storage");
             }
@@ -187,11 +190,11 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::required(&at, ""));
     }
     if !capacity.contains_key("storage") || capacity.len() > 1 {
-        let other = capacity.keys().find(|k| *k != "storage").cloned().unwrap_or_default();
+        let other = capacity.keys().find(|key| *key != "storage").cloned().unwrap_or_default();
         errs.push(FieldError::not_supported(&at, other, &["storage"]));
     }
     for (name, amount) in &capacity {
-        if Quantity::from_value(amount).is_some_and(|q| q.sign() != Ordering::Greater) {
+        if Quantity::from_value(amount).is_some_and(|quantity| quantity.sign() != Ordering::Greater) {
             errs.push(FieldError::invalid(at.key(name), amount.clone(), NOT_POSITIVE));
         }
     }
@@ -240,9 +243,9 @@ pub(crate) fn inline_volume(errs: &mut Errors, spec: &Value, path: &Path) {
         errs.push(FieldError::required(path.child("csi"), format!("has to be specified {CONTEXT}")));
     }
     access_modes(errs, spec, path);
-    for (key, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
-        if some(spec, key).is_some_and(|value| value != only) {
-            errs.push(FieldError::forbidden(path.child(key), format!("may only be {only} {CONTEXT}")));
+    for (key, allowed) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+        if some(spec, key).is_some_and(|value| value != allowed) {
+            errs.push(FieldError::forbidden(path.child(key), format!("may only be {allowed} {CONTEXT}")));
         }
     }
     volume_source(errs, spec, path);
@@ -275,8 +278,8 @@ const SOURCES: [&str; 22] = [
 ];
 
 fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
-    let mut given = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
-    match given.next() {
+    let mut sources = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
+    match sources.next() {
         None => errs.push(FieldError::required(path, "must specify a volume type")),
         Some(("local", source)) => {
             if required(errs, source, "path", &path.child("local")) {
@@ -289,7 +292,7 @@ fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
         Some(("csi", source)) => csi(errs, source, &path.child("csi")),
         Some((kind, source)) => sources::plain_source(errs, kind, source, path, true),
     }
-    for (kind, source) in given {
+    for (kind, source) in sources {
         match kind {
             // Upstream accepts it in addition to an earlier source.
             "flexVolume" => sources::plain_source(errs, kind, source, path, true),
@@ -321,15 +324,15 @@ fn csi(errs: &mut Errors, source: &Value, at: &Path) {
 
 pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
-    let was = field(old, "spec");
+    let old_spec = field(old, "spec");
     let root = Path::new("");
 
     // The secret for expansion may be added later, because older volumes could not have one.
     let expand_secret = ["csi", "controllerExpandSecretRef"];
     let is_moved = skiff_types::volume_moves::is_switch(new, old);
-    let is_same = |kind: &str| match (some(spec, kind), some(was, kind)) {
+    let is_same = |kind: &str| match (some(spec, kind), some(old_spec, kind)) {
         _ if kind == "csi" && is_moved => true,
-        (Some(now), Some(before)) if kind == "csi" && meta::at(was, &expand_secret).is_none() => {
+        (Some(now), Some(before)) if kind == "csi" && meta::at(old_spec, &expand_secret).is_none() => {
             meta::equal_except(now, before, &expand_secret[1..])
         }
         (now, before) => now == before,
@@ -339,11 +342,11 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
         errs.push(FieldError::forbidden("spec.persistentvolumesource", detail));
     }
 
-    immutable(errs, spec, was, "volumeMode", &root);
-    if some(was, "nodeAffinity").is_some() && !is_moved {
-        immutable(errs, spec, was, "nodeAffinity", &root);
+    immutable(errs, spec, old_spec, "volumeMode", &root);
+    if some(old_spec, "nodeAffinity").is_some() && !is_moved {
+        immutable(errs, spec, old_spec, "nodeAffinity", &root);
     }
-    if some(was, "volumeAttributesClassName").is_some() && some(spec, "volumeAttributesClassName").is_none() {
+    if some(old_spec, "volumeAttributesClassName").is_some() && some(spec, "volumeAttributesClassName").is_none() {
         errs.push(FieldError::forbidden("spec.volumeAttributesClassName", "may not be removed"));
     }
 }
@@ -383,7 +386,7 @@ pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) 
 
 /// Validates a term of `allowedTopologies` and returns it in a form that can be compared.
 fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
-    let mut all = BTreeMap::new();
+    let mut by_key = BTreeMap::new();
     for (requirement, at) in indexed(term, "matchLabelExpressions", path) {
         let key = text(requirement, "key");
         let mut values = BTreeSet::new();
@@ -396,11 +399,11 @@ fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMa
             }
         }
         formatted(errs, requirement, "key", &at, names::qualified_name);
-        if all.insert(key, values).is_some() {
+        if by_key.insert(key, values).is_some() {
             errs.push(FieldError::duplicate(at.child("key"), key));
         }
     }
-    all
+    by_key
 }
 
 /// The `parameters` of a StorageClass or VolumeAttributesClass.
@@ -408,11 +411,11 @@ pub(crate) fn parameters(errs: &mut Errors, obj: &Value) {
     const COUNT_MAX: usize = 512;
     const BYTES_MAX: usize = 256 * 1024;
     at_most(errs, obj, "parameters", &Path::new(""), COUNT_MAX);
-    let all = || entries(obj, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
-    if all().any(|(key, _)| key.is_empty()) {
+    let parameters = || entries(obj, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
+    if parameters().any(|(key, _)| key.is_empty()) {
         errs.push(FieldError::invalid("parameters", "", "field can not be empty."));
     }
-    if all().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
+    if parameters().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
         errs.push(FieldError::too_long("parameters", BYTES_MAX));
     }
 }

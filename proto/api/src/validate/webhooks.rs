@@ -77,16 +77,16 @@ pub(crate) fn review_versions(errs: &mut Errors, versions: &[Value], at: &Path) 
         errs.push(FieldError::required(at, format!("must specify one of {}", REVIEWS.join(", "))));
         return;
     }
-    let given: Vec<&str> = versions.iter().map(|version| version.as_str().unwrap_or_default()).collect();
+    let names: Vec<&str> = versions.iter().map(|version| version.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
-    for (i, version) in given.iter().enumerate() {
+    for (i, version) in names.iter().enumerate() {
         if !seen.insert(version) {
             errs.push(FieldError::invalid(at.index(i), *version, "duplicate version"));
         } else {
             invalid_all(errs, &at.index(i), *version, names::dns1035_label(version));
         }
     }
-    if !given.iter().any(|version| REVIEWS.contains(version)) {
+    if !names.iter().any(|version| REVIEWS.contains(version)) {
         let detail = format!("must include at least one of {}", REVIEWS.join(", "));
         errs.push(FieldError::invalid(at, versions.to_vec(), detail));
     }

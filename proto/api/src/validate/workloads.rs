@@ -30,9 +30,9 @@ fn selector_of(errs: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Opt
 
     let parsed = parsed_selector(errs, selector, &at);
     let blank = |key: &str| {
-        selector
-            .get(key)
-            .is_none_or(|v| v.as_object().is_none_or(Map::is_empty) && v.as_array().is_none_or(Vec::is_empty))
+        selector.get(key).is_none_or(|value| {
+            value.as_object().is_none_or(Map::is_empty) && value.as_array().is_none_or(Vec::is_empty)
+        })
     };
     if blank("matchLabels") && blank("matchExpressions") {
         errs.push(FieldError::invalid(&at, selector.clone(), empty));
@@ -55,8 +55,8 @@ fn template(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &T
 
     let pod_spec = template.get("spec").unwrap_or(&null);
     let policy = text(pod_spec, "restartPolicy");
-    let known = matches!(policy, "Always" | "Never" | "OnFailure");
-    if known && !rules.restart.contains(&policy) {
+    let is_known = matches!(policy, "Always" | "Never" | "OnFailure");
+    if is_known && !rules.restart.contains(&policy) {
         errs.push(FieldError::not_supported(at.child("spec").child("restartPolicy"), policy, rules.restart));
     }
     if some(pod_spec, "activeDeadlineSeconds").is_some() {
@@ -129,7 +129,7 @@ pub(crate) fn replica_set(errs: &mut Errors, obj: &Value) {
 pub(crate) fn replication_controller(errs: &mut Errors, obj: &Value) {
     let (spec, path) = spec_of(obj);
     non_negative(errs, spec, "minReadySeconds", &path);
-    let selector = meta::map_at(spec, &["selector"]).filter(|s| !s.is_empty());
+    let selector = meta::map_at(spec, &["selector"]).filter(|selector| !selector.is_empty());
     if selector.is_none() {
         errs.push(FieldError::required(path.child("selector"), ""));
     }
@@ -294,9 +294,9 @@ fn stateful_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
 
 /// A workload's selector is immutable.
 pub(crate) fn same_selector(errs: &mut Errors, new: &Value, old: &Value) {
-    let of = |obj: &Value| meta::at(obj, &["spec", "selector"]).cloned().unwrap_or(Value::Null);
-    if of(new) != of(old) {
-        errs.push(FieldError::invalid("spec.selector", of(new), IMMUTABLE));
+    let selector_of = |obj: &Value| meta::at(obj, &["spec", "selector"]).cloned().unwrap_or(Value::Null);
+    if selector_of(new) != selector_of(old) {
+        errs.push(FieldError::invalid("spec.selector", selector_of(new), IMMUTABLE));
     }
 }
 
@@ -339,12 +339,12 @@ pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
     }
 
     let count = |key: &str| int(status, key).unwrap_or(0);
-    let own: &[&str] = match meta::kind(obj) {
+    let kind_counts: &[&str] = match meta::kind(obj) {
         "Deployment" => &["updatedReplicas"],
         "StatefulSet" => &["updatedReplicas", "currentReplicas"],
         _ => &["fullyLabeledReplicas"],
     };
-    for &key in ["readyReplicas", "availableReplicas"].iter().chain(own) {
+    for &key in ["readyReplicas", "availableReplicas"].iter().chain(kind_counts) {
         if count(key) > count("replicas") {
             errs.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
         }

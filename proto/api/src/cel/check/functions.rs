@@ -269,7 +269,7 @@ struct Function {
 }
 
 static FUNCTIONS: LazyLock<HashMap<String, Vec<Function>>> = LazyLock::new(|| {
-    let mut all: HashMap<String, Vec<Function>> = HashMap::new();
+    let mut functions: HashMap<String, Vec<Function>> = HashMap::new();
     for line in SIGNATURES.lines().filter(|line| !line.is_empty()) {
         let Some((head, rest)) = line.split_once('(') else { continue };
         let Some((args, result)) = rest.split_once(") ") else { continue };
@@ -279,9 +279,9 @@ static FUNCTIONS: LazyLock<HashMap<String, Vec<Function>>> = LazyLock::new(|| {
             None if head.starts_with('_') => (None, head.to_string()),
             None => (None, head.replace('/', ".")),
         };
-        all.entry(name).or_default().push(Function { target, args, result });
+        functions.entry(name).or_default().push(Function { target, args, result });
     }
-    all
+    functions
 });
 
 pub(super) fn is_namespace(name: &str) -> bool {

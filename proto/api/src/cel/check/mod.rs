@@ -56,7 +56,7 @@ fn format_error(source: &SourceInfo, id: u64, message: &str) -> String {
     let start = source.offset_for(id).map_or(0, |(start, _)| start as usize);
     let before: String = source.source.chars().take(start).collect();
     let line = before.matches('\n').count();
-    let column = before.chars().rev().take_while(|c| *c != '\n').count();
+    let column = before.chars().rev().take_while(|character| *character != '\n').count();
     let text = source.source.lines().nth(line).unwrap_or_default();
     format!("ERROR: <input>:{}:{}: {message}\n | {text}\n | {}^", line + 1, column + 1, ".".repeat(column))
 }
@@ -73,7 +73,7 @@ impl<'s> Checker<'s> {
         Type::Dyn
     }
 
-    fn named(&self, name: &str) -> Option<Type<'s>> {
+    fn resolve_name(&self, name: &str) -> Option<Type<'s>> {
         self.names.iter().rev().find(|(known, _)| known == name).map(|(_, kind)| kind.clone())
     }
 
@@ -97,7 +97,7 @@ impl<'s> Checker<'s> {
             },
             Expr::Ident(name) => {
                 let is_type = super::TYPES.contains(&name.as_str());
-                let known = self.named(name).or_else(|| is_type.then_some(Type::Meta));
+                let known = self.resolve_name(name).or_else(|| is_type.then_some(Type::Meta));
                 known.unwrap_or_else(|| {
                     self.report_error(id, format!("undeclared reference to '{name}' (in container '')"))
                 })
@@ -127,7 +127,8 @@ impl<'s> Checker<'s> {
                         values.push(if entry.optional { Type::Dyn } else { value });
                     }
                 }
-                let joined = |all: Vec<Type<'s>>| Box::new(all.into_iter().reduce(Type::unify).unwrap_or(Type::Dyn));
+                let joined =
+                    |types: Vec<Type<'s>>| Box::new(types.into_iter().reduce(Type::unify).unwrap_or(Type::Dyn));
                 Type::Map(joined(keys), joined(values))
             }
             Expr::Struct(object) => {
@@ -147,7 +148,7 @@ impl<'s> Checker<'s> {
     }
 
     fn select(&mut self, id: u64, select: &SelectExpr) -> Type<'s> {
-        if let Some(found) = path(select).and_then(|path| self.named(&path)) {
+        if let Some(found) = path(select).and_then(|path| self.resolve_name(&path)) {
             return found;
         }
         let operand = self.type_of(&select.operand);
@@ -155,9 +156,9 @@ impl<'s> Checker<'s> {
         if select.test { Type::Bool } else { found }
     }
 
-    fn field(&mut self, id: u64, of: Type<'s>, name: &str) -> Type<'s> {
+    fn field(&mut self, id: u64, operand: Type<'s>, name: &str) -> Type<'s> {
         let undefined = |checker: &mut Self| checker.report_error(id, format!("undefined field '{name}'"));
-        match of {
+        match operand {
             Type::Dyn | Type::Meta => Type::Dyn,
             Type::Map(_, value) => *value,
             Type::Optional(inner) => Type::optional(self.field(id, *inner, name)),
@@ -173,7 +174,9 @@ impl<'s> Checker<'s> {
 
     fn call(&mut self, id: u64, call: &CallExpr) -> Type<'s> {
         let namespace = call.target.as_deref().and_then(|target| match &target.expr {
-            Expr::Ident(name) if functions::is_namespace(name) && self.named(name).is_none() => Some(name.clone()),
+            Expr::Ident(name) if functions::is_namespace(name) && self.resolve_name(name).is_none() => {
+                Some(name.clone())
+            }
             _ => None,
         });
         let target = match (&call.target, &namespace) {
@@ -217,27 +220,30 @@ impl<'s> Checker<'s> {
             (operators::CONDITIONAL, [condition, yes, no]) => {
                 (is_bool(condition) && yes.is_compatible(no), yes.clone().unify(no.clone()))
             }
-            (operators::LOGICAL_AND | operators::LOGICAL_OR, [a, b]) => (is_bool(a) && is_bool(b), Type::Bool),
-            (operators::EQUALS | operators::NOT_EQUALS, [a, b]) => (a.is_compatible(b), Type::Bool),
-            (operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS, [a, b]) => {
-                (a.is_compatible(b) || is_number(a) && is_number(b), Type::Bool)
+            (operators::LOGICAL_AND | operators::LOGICAL_OR, [left, right]) => {
+                (is_bool(left) && is_bool(right), Type::Bool)
             }
-            (operators::IN, [item, all]) => match all {
-                Type::List(of) | Type::Map(of, _) => (of.is_compatible(item), Type::Bool),
+            (operators::EQUALS | operators::NOT_EQUALS, [left, right]) => (left.is_compatible(right), Type::Bool),
+            (
+                operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS,
+                [left, right],
+            ) => (left.is_compatible(right) || is_number(left) && is_number(right), Type::Bool),
+            (operators::IN, [item, collection]) => match collection {
+                Type::List(element) | Type::Map(element, _) => (element.is_compatible(item), Type::Bool),
                 Type::Dyn => (true, Type::Bool),
                 _ => (false, Type::Bool),
             },
-            (operators::INDEX | operators::OPT_INDEX, [of, key]) => {
-                let (is_valid, found) = indexed(of, key);
+            (operators::INDEX | operators::OPT_INDEX, [collection, key]) => {
+                let (is_valid, found) = check_index(collection, key);
                 let wraps = name == operators::OPT_INDEX && !matches!(found, Type::Optional(_));
                 (is_valid, if wraps { Type::optional(found) } else { found })
             }
-            (operators::OPT_SELECT, [of, _]) => {
+            (operators::OPT_SELECT, [operand, _]) => {
                 let field = match &call.args[1].expr {
                     Expr::Literal(LiteralValue::String(field)) => field.inner().to_string(),
                     _ => return Some(Type::Dyn),
                 };
-                return Some(match self.field(id, of.clone(), &field) {
+                return Some(match self.field(id, operand.clone(), &field) {
                     found @ Type::Optional(_) => found,
                     found => Type::optional(found),
                 });
@@ -278,13 +284,13 @@ impl<'s> Checker<'s> {
     }
 }
 
-/// Whether `of` can be indexed by `key`, and the element type.
-fn indexed<'s>(of: &Type<'s>, key: &Type<'s>) -> (bool, Type<'s>) {
-    match of {
+/// Whether `collection` can be indexed by `key`, and the element type.
+fn check_index<'s>(collection: &Type<'s>, key: &Type<'s>) -> (bool, Type<'s>) {
+    match collection {
         Type::List(item) => (matches!(key, Type::Int | Type::Uint | Type::Double | Type::Dyn), item.clone().or_dyn()),
         Type::Map(known, value) => (known.is_compatible(key), (**value).clone()),
         Type::Optional(inner) => {
-            let (is_valid, found) = indexed(inner, key);
+            let (is_valid, found) = check_index(inner, key);
             (is_valid, Type::optional(found))
         }
         Type::Dyn => (true, Type::Dyn),

@@ -91,8 +91,8 @@ impl CallArgs<'_, '_> {
         self.args.get(at)?.entries
     }
 
-    fn is_any(&self, is: impl Fn(&Type<'_>) -> bool) -> bool {
-        self.kinds.iter().any(|kind| is(kind))
+    fn is_any(&self, predicate: impl Fn(&Type<'_>) -> bool) -> bool {
+        self.kinds.iter().any(|kind| predicate(kind))
     }
 
     /// The value of an integer literal argument.
@@ -112,8 +112,8 @@ pub(super) fn cost(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
 }
 
 /// The union of two entry size estimates, or `None` if either is unknown.
-fn either(a: Option<Entries>, b: Option<Entries>) -> Option<Entries> {
-    a.zip(b).map(|(a, b)| (a.0.or(b.0), a.1.or(b.1)))
+fn either(left: Option<Entries>, right: Option<Entries>) -> Option<Entries> {
+    left.zip(right).map(|(left, right)| (left.0.or(right.0), left.1.or(right.1)))
 }
 
 fn is_text(kind: &Type<'_>) -> bool {
@@ -188,9 +188,10 @@ fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallAr
         "find" | "findAll" => CallEstimate::with_size(regex_cost(size, first), Range::up_to(size.max)),
         "format" => CallEstimate::with_size(scan_cost(size), size.plus(first)),
         "lowerAscii" | "upperAscii" | "substring" | "trim" => CallEstimate::with_size(scan_cost(size), size),
-        "replace" => {
-            CallEstimate::with_size(size.max.div_ceil(CHARACTERS / 2), replaced(size, first, call_args.arg(1)))
-        }
+        "replace" => CallEstimate::with_size(
+            size.max.div_ceil(CHARACTERS / 2),
+            size_after_replace(size, first, call_args.arg(1)),
+        ),
         "split" => {
             let parts = call_args.number(1).unwrap_or(size.max);
             CallEstimate::with_size(size.max.div_ceil(CHARACTERS / 2), Range::up_to(parts))
@@ -203,8 +204,8 @@ fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallAr
         }
         "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" => match kind {
             Type::List(item) if is_text(item) => {
-                let each = 1 + scan_cost(items(target).unwrap_or(Range::UNKNOWN));
-                CallEstimate::costs(size.max.saturating_mul(each))
+                let item_cost = 1 + scan_cost(items(target).unwrap_or(Range::UNKNOWN));
+                CallEstimate::costs(size.max.saturating_mul(item_cost))
             }
             Type::List(_) => CallEstimate::costs(size.max),
             _ => CallEstimate::costs(scan_cost(size)),
@@ -227,7 +228,7 @@ fn items(list: &Estimate<'_>) -> Option<Range> {
 }
 
 /// The size of a string after `replace`. The worst case replaces the shortest match with the longest replacement.
-fn replaced(size: Range, from: Range, to: Range) -> Range {
+fn size_after_replace(size: Range, from: Range, to: Range) -> Range {
     let max = match from.min {
         // An empty pattern inserts the replacement around every character.
         0 => size.max.saturating_add(1).saturating_mul(to.max).saturating_add(size.max),

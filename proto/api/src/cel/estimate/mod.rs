@@ -51,7 +51,7 @@ impl<'e, 's> Estimator<'e, 's> {
             Expr::List(list) => {
                 let items: Vec<_> = list.elements.iter().map(|item| self.estimate(item)).collect();
                 let sizes = items.iter().map(Estimate::size).reduce(Range::or).unwrap_or(Range::ZERO);
-                let cost = items.iter().fold(LIST_UNITS, |all, item| all.saturating_add(item.cost));
+                let cost = items.iter().fold(LIST_UNITS, |total, item| total.saturating_add(item.cost));
                 let size = Some(Range::exactly(items.len() as u64));
                 Estimate { size, entries: Some((Range::exactly(1), sizes)), ..Estimate::costs(cost) }
             }
@@ -65,16 +65,16 @@ impl<'e, 's> Estimator<'e, 's> {
 
                 let sizes = entries.iter().map(|(key, value)| (key.size(), value.size()));
                 let sizes = sizes.reduce(|a, b| (a.0.or(b.0), a.1.or(b.1))).unwrap_or((Range::ZERO, Range::ZERO));
-                let add = |all: u64, (key, value): &(Estimate<'_>, Estimate<'_>)| {
-                    all.saturating_add(key.cost).saturating_add(value.cost)
+                let add = |total: u64, (key, value): &(Estimate<'_>, Estimate<'_>)| {
+                    total.saturating_add(key.cost).saturating_add(value.cost)
                 };
                 let size = Some(Range::exactly(entries.len() as u64));
                 Estimate { size, entries: Some(sizes), ..Estimate::costs(entries.iter().fold(MAP_UNITS, add)) }
             }
             Expr::Struct(object) => {
-                let add = |all: u64, entry: &'e cel::common::ast::IdedEntryExpr| match &entry.expr {
-                    EntryExpr::StructField(field) => all.saturating_add(self.estimate(&field.value).cost),
-                    EntryExpr::MapEntry(_) => all,
+                let add = |total: u64, entry: &'e cel::common::ast::IdedEntryExpr| match &entry.expr {
+                    EntryExpr::StructField(field) => total.saturating_add(self.estimate(&field.value).cost),
+                    EntryExpr::MapEntry(_) => total,
                 };
                 Estimate::costs(object.entries.iter().fold(OBJECT_UNITS, add))
             }
@@ -132,9 +132,9 @@ impl<'e, 's> Estimator<'e, 's> {
         let args: Vec<Estimate<'s>> = call.args.iter().map(|arg| self.estimate(arg)).collect();
         let kinds: Vec<&Type<'_>> = call.args.iter().map(|arg| self.kind(arg)).collect();
         if matches!(call.func_name.as_str(), "@pairs" | "@map" | "@merged")
-            && let [only] = args[..]
+            && let [argument] = args[..]
         {
-            return only;
+            return argument;
         }
 
         let target = call.target.as_deref().filter(|_| namespace.is_none());
@@ -154,11 +154,11 @@ impl<'e, 's> Estimator<'e, 's> {
             (operators::CONDITIONAL, [condition, yes, no]) => condition.cost.saturating_add(yes.cost.max(no.cost)),
             _ => {
                 let parts = args.iter().chain(target.iter().map(|(known, _)| known));
-                parts.fold(0, |all: u64, part| all.saturating_add(part.cost))
+                parts.fold(0, |total: u64, part| total.saturating_add(part.cost))
             }
         };
         let place = match (name.as_str(), &args[..]) {
-            (operators::INDEX, [of, _]) => self.below(of.place, Declared::inner),
+            (operators::INDEX, [operand, _]) => self.below(operand.place, Declared::inner),
             _ => SchemaLocation::Computed,
         };
         Estimate {
@@ -207,11 +207,11 @@ impl<'e, 's> Estimator<'e, 's> {
     /// The estimate for a container entry, whose size may be known from the expression itself.
     fn entry(
         &self,
-        of: &Estimate<'s>,
+        operand: &Estimate<'s>,
         size: Option<Range>,
         part: impl FnOnce(&'s Declared) -> Option<&'s Declared>,
     ) -> Estimate<'s> {
-        let place = match of.place {
+        let place = match operand.place {
             SchemaLocation::Computed if size.is_some() => SchemaLocation::Unknown,
             place => self.below(place, part),
         };

@@ -10,8 +10,8 @@ impl Range {
     pub const UNKNOWN: Range = Range { min: 0, max: u64::MAX };
     pub const ZERO: Range = Range { min: 0, max: 0 };
 
-    pub const fn exactly(n: u64) -> Range {
-        Range { min: n, max: n }
+    pub const fn exactly(size: u64) -> Range {
+        Range { min: size, max: size }
     }
 
     pub const fn up_to(max: u64) -> Range {

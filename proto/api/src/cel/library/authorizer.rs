@@ -123,38 +123,38 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     decisions(env)
 }
 
-fn non_empty(what: &str, value: &CelString<'_>) -> Result<String, ExecutionError> {
+fn non_empty(field: &str, value: &CelString<'_>) -> Result<String, ExecutionError> {
     if value.inner().trim().is_empty() {
-        return Err(function_error(what, format!("{what} must not be empty")));
+        return Err(function_error(field, format!("{field} must not be empty")));
     }
     Ok(value.inner().into())
 }
 
 fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
-    fn with(check: &ResourceCheck, change: impl FnOnce(&mut AccessCheck)) -> ResourceCheck {
+    fn modify_check(check: &ResourceCheck, change: impl FnOnce(&mut AccessCheck)) -> ResourceCheck {
         let mut check = check.clone();
         change(&mut check.0.1);
         check
     }
 
     fn subresource(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
-        with(check, |check| check.subresource = value.inner().into())
+        modify_check(check, |check| check.subresource = value.inner().into())
     }
 
     fn namespace(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
-        with(check, |check| check.namespace = value.inner().into())
+        modify_check(check, |check| check.namespace = value.inner().into())
     }
 
     fn name(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
-        with(check, |check| check.name = value.inner().into())
+        modify_check(check, |check| check.name = value.inner().into())
     }
 
     fn field_selector(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
-        with(check, |check| check.field_selector = value.inner().into())
+        modify_check(check, |check| check.field_selector = value.inner().into())
     }
 
     fn label_selector(check: &ResourceCheck, value: &CelString<'_>) -> ResourceCheck {
-        with(check, |check| check.label_selector = value.inner().into())
+        modify_check(check, |check| check.label_selector = value.inner().into())
     }
 
     add_member_overload!(env, fn subresource: (ResourceCheck, CelString) -> ResourceCheck)?;

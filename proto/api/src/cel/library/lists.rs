@@ -24,8 +24,8 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
 fn position<'b, 'v>(args: Vec<CowVal<'b, 'v>>, last: bool) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [list, wanted] = take(args)?;
     let items: &CelList<'_> = list.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
-    let is_it = |item: &Item<'_>| item.equals(&*wanted);
-    let at = if last { items.inner().iter().rposition(is_it) } else { items.inner().iter().position(is_it) };
+    let is_wanted = |item: &Item<'_>| item.equals(&*wanted);
+    let at = if last { items.inner().iter().rposition(is_wanted) } else { items.inner().iter().position(is_wanted) };
     Ok(CowVal::owned(CelInt::from(at.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1))))
 }
 
@@ -45,8 +45,8 @@ fn items(args: &[CowVal<'_, '_>]) -> Result<Vec<Value>, ExecutionError> {
     }
 }
 
-fn compare(a: &Value, b: &Value) -> Result<Ordering, ExecutionError> {
-    a.partial_cmp(b).ok_or_else(|| ExecutionError::ValuesNotComparable(a.clone(), b.clone()))
+fn compare(left: &Value, right: &Value) -> Result<Ordering, ExecutionError> {
+    left.partial_cmp(right).ok_or_else(|| ExecutionError::ValuesNotComparable(left.clone(), right.clone()))
 }
 
 fn owned<'b, 'v>(value: Value) -> Result<CowVal<'b, 'v>, ExecutionError> {
@@ -67,10 +67,12 @@ fn is_sorted<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execut
 fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let overflow = || function_error("sum", "integer overflow");
     let add = |sum: Value, item: Value| match (sum, item) {
-        (Value::Int(a), Value::Int(b)) => a.checked_add(b).map(Value::Int).ok_or_else(overflow),
+        (Value::Int(left), Value::Int(right)) => left.checked_add(right).map(Value::Int).ok_or_else(overflow),
         (Value::Int(0), first) => Ok(first),
-        (Value::Float(a), Value::Float(b)) => Ok(Value::Float(a + b)),
-        (Value::Duration(a), Value::Duration(b)) => a.checked_add(&b).map(Value::Duration).ok_or_else(overflow),
+        (Value::Float(left), Value::Float(right)) => Ok(Value::Float(left + right)),
+        (Value::Duration(left), Value::Duration(right)) => {
+            left.checked_add(&right).map(Value::Duration).ok_or_else(overflow)
+        }
         (_, other) => Err(ExecutionError::not_supported_as_method("sum", other)),
     };
     owned(items(&args)?.into_iter().try_fold(Value::Int(0), add)?)

@@ -26,12 +26,12 @@ fn object<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execution
     if !is_known {
         return Err(ExecutionError::undeclared_reference(&name));
     }
-    let mut made = CelStruct::new(name);
+    let mut object = CelStruct::new(name);
     let fields: &CelMap<'v> = fields.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
     for (key, value) in fields.inner() {
         if let CelMapKey::String(key) = key {
-            made.add_field_value(key.inner().to_string(), CowVal::Owned(value.clone()));
+            object.add_field_value(key.inner().to_string(), CowVal::Owned(value.clone()));
         }
     }
-    Ok(CowVal::owned(made))
+    Ok(CowVal::owned(object))
 }

@@ -38,36 +38,36 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
 }
 
 fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [value, by, budget] = take(args)?;
-    let found = pattern(&value, &by, &budget)?.is_match(string(&value)?);
-    Ok(CowVal::owned(CelBool::from(found)))
+    let [value, pattern_arg, budget] = take(args)?;
+    let is_match = pattern(&value, &pattern_arg, &budget)?.is_match(string(&value)?);
+    Ok(CowVal::owned(CelBool::from(is_match)))
 }
 
 fn find<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [value, by, budget] = take(args)?;
-    let found = pattern(&value, &by, &budget)?.find_all(string(&value)?, 1).pop().unwrap_or_default();
+    let [value, pattern_arg, budget] = take(args)?;
+    let found = pattern(&value, &pattern_arg, &budget)?.find_all(string(&value)?, 1).pop().unwrap_or_default();
     Ok(CowVal::owned(text(found)))
 }
 
 fn find_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [value, by, budget] = take(args)?;
-    all(&value, &by, &budget, usize::MAX)
+    let [value, pattern_arg, budget] = take(args)?;
+    collect_matches(&value, &pattern_arg, &budget, usize::MAX)
 }
 
 /// Returns at most `limit` matches, or all of them if it is negative.
 fn find_some<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [value, by, limit, budget] = take(args)?;
+    let [value, pattern_arg, limit, budget] = take(args)?;
     let limit = limit.downcast_ref::<CelInt>().and_then(|limit| usize::try_from(*limit.inner()).ok());
-    all(&value, &by, &budget, limit.unwrap_or(usize::MAX))
+    collect_matches(&value, &pattern_arg, &budget, limit.unwrap_or(usize::MAX))
 }
 
-fn all<'b, 'v>(
+fn collect_matches<'b, 'v>(
     value: &CowVal<'b, 'v>,
-    by: &CowVal<'b, 'v>,
+    pattern_arg: &CowVal<'b, 'v>,
     budget: &CowVal<'b, 'v>,
     limit: usize,
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let found = pattern(value, by, budget)?.find_all(string(value)?, limit);
+    let found = pattern(value, pattern_arg, budget)?.find_all(string(value)?, limit);
     Ok(CowVal::owned(texts(found)))
 }
 

@@ -21,16 +21,16 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         Quantity::parse(value.inner()).map(Amount).map_err(|error| function_error("quantity", error))
     }
 
-    fn compare_to(a: &Amount, b: &Amount) -> CelInt {
-        CelInt::from(a.0.cmp(&b.0) as i64)
+    fn compare_to(left: &Amount, right: &Amount) -> CelInt {
+        CelInt::from(left.0.cmp(&right.0) as i64)
     }
 
-    fn is_greater_than(a: &Amount, b: &Amount) -> CelBool {
-        (a.0 > b.0).into()
+    fn is_greater_than(left: &Amount, right: &Amount) -> CelBool {
+        (left.0 > right.0).into()
     }
 
-    fn is_less_than(a: &Amount, b: &Amount) -> CelBool {
-        (a.0 < b.0).into()
+    fn is_less_than(left: &Amount, right: &Amount) -> CelBool {
+        (left.0 < right.0).into()
     }
 
     add_overload!(env, fn is_quantity: (CelString) -> CelBool)?;
@@ -59,20 +59,20 @@ fn numbers(env: &mut Env) -> Result<(), DeclarationError> {
         CelDouble::from(amount.0.ratio(&Quantity::from_units(1, Format::Decimal)))
     }
 
-    fn add(a: &Amount, b: &Amount) -> Amount {
-        Amount(a.0 + b.0)
+    fn add(left: &Amount, right: &Amount) -> Amount {
+        Amount(left.0 + right.0)
     }
 
-    fn add_int(a: &Amount, b: &CelInt) -> Amount {
-        Amount(a.0 + Quantity::from_units(*b.inner(), Format::Decimal))
+    fn add_int(left: &Amount, right: &CelInt) -> Amount {
+        Amount(left.0 + Quantity::from_units(*right.inner(), Format::Decimal))
     }
 
-    fn sub(a: &Amount, b: &Amount) -> Amount {
-        Amount(a.0 - b.0)
+    fn sub(left: &Amount, right: &Amount) -> Amount {
+        Amount(left.0 - right.0)
     }
 
-    fn sub_int(a: &Amount, b: &CelInt) -> Amount {
-        Amount(a.0 - Quantity::from_units(*b.inner(), Format::Decimal))
+    fn sub_int(left: &Amount, right: &CelInt) -> Amount {
+        Amount(left.0 - Quantity::from_units(*right.inner(), Format::Decimal))
     }
 
     add_member_overload!(env, fn sign: (Amount) -> CelInt)?;

@@ -23,10 +23,10 @@ thing!(Semver(Version) = "kubernetes.Semver");
 
 impl Version {
     fn order(&self, other: &Version) -> Ordering {
-        let released = |version: &Version| version.pre_release.is_empty();
+        let is_released = |version: &Version| version.pre_release.is_empty();
         self.numbers
             .cmp(&other.numbers)
-            .then_with(|| released(self).cmp(&released(other)))
+            .then_with(|| is_released(self).cmp(&is_released(other)))
             .then_with(|| self.pre_release.cmp(&other.pre_release))
     }
 
@@ -37,12 +37,13 @@ impl Version {
         let parts: Vec<&str> = numbers.split('.').collect();
         let [major, minor, patch] = parts[..] else { return Err("No Major.Minor.Patch elements found".into()) };
 
-        let is_word = |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        let is_word =
+            |word: &&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         if let Some(invalid) = build.into_iter().flat_map(|build| build.split('.')).find(|word| !is_word(word)) {
             return Err(format!("Invalid character(s) found in build meta data {invalid:?}"));
         }
 
-        let identifier = |word: &str| match word.bytes().all(|b| b.is_ascii_digit()) {
+        let identifier = |word: &str| match word.bytes().all(|byte| byte.is_ascii_digit()) {
             true if !word.is_empty() => number(word).map(Identifier::Number),
             _ if is_word(&word) => Ok(Identifier::Word(word.to_string())),
             _ => Err(format!("Invalid character(s) found in prerelease {word:?}")),
@@ -77,7 +78,7 @@ fn number(text: &str) -> Result<u64, String> {
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!("Version elements must not contain leading zeroes {text:?}"));
     }
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits
         .then(|| text.parse().ok())
         .flatten()
@@ -86,7 +87,7 @@ fn number(text: &str) -> Result<u64, String> {
 
 fn without_zeros(part: &str) -> String {
     let rest = part.trim_start_matches('0');
-    let is_number = rest.starts_with(|c: char| c.is_ascii_digit());
+    let is_number = rest.starts_with(|character: char| character.is_ascii_digit());
     if part.len() < 2 || is_number {
         if part.len() < 2 { part.into() } else { rest.into() }
     } else {
@@ -140,16 +141,16 @@ fn members(env: &mut Env) -> Result<(), DeclarationError> {
         part(version, 2)
     }
 
-    fn compare_to(a: &Semver, b: &Semver) -> CelInt {
-        CelInt::from(a.0.order(&b.0) as i64)
+    fn compare_to(left: &Semver, right: &Semver) -> CelInt {
+        CelInt::from(left.0.order(&right.0) as i64)
     }
 
-    fn is_greater_than(a: &Semver, b: &Semver) -> CelBool {
-        a.0.order(&b.0).is_gt().into()
+    fn is_greater_than(left: &Semver, right: &Semver) -> CelBool {
+        left.0.order(&right.0).is_gt().into()
     }
 
-    fn is_less_than(a: &Semver, b: &Semver) -> CelBool {
-        a.0.order(&b.0).is_lt().into()
+    fn is_less_than(left: &Semver, right: &Semver) -> CelBool {
+        left.0.order(&right.0).is_lt().into()
     }
 
     add_member_overload!(env, fn major: (Semver) -> CelInt)?;

@@ -4,16 +4,16 @@ use cel::common::types::{CelBool, CelList};
 use cel::{DeclarationError, Env, add_overload};
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    fn contains(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
-        contains_all(a, b).into()
+    fn contains(left: &CelList<'_>, right: &CelList<'_>) -> CelBool {
+        contains_all(left, right).into()
     }
 
-    fn equivalent(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
-        (contains_all(a, b) && contains_all(b, a)).into()
+    fn equivalent(left: &CelList<'_>, right: &CelList<'_>) -> CelBool {
+        (contains_all(left, right) && contains_all(right, left)).into()
     }
 
-    fn intersects(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
-        a.inner().iter().any(|item| b.inner().iter().any(|other| item.equals(&**other))).into()
+    fn intersects(left: &CelList<'_>, right: &CelList<'_>) -> CelBool {
+        left.inner().iter().any(|item| right.inner().iter().any(|other| item.equals(&**other))).into()
     }
 
     add_overload!(env, fn contains: (CelList, CelList) -> CelBool, name = "sets.contains")?;
@@ -21,6 +21,6 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn intersects: (CelList, CelList) -> CelBool, name = "sets.intersects")
 }
 
-fn contains_all(all: &CelList<'_>, some: &CelList<'_>) -> bool {
-    some.inner().iter().all(|wanted| all.inner().iter().any(|item| item.equals(&**wanted)))
+fn contains_all(superset: &CelList<'_>, subset: &CelList<'_>) -> bool {
+    subset.inner().iter().all(|wanted| superset.inner().iter().any(|item| item.equals(&**wanted)))
 }

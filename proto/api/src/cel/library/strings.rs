@@ -12,8 +12,8 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     let replace = "@replace";
     let join = "@join";
     env.add_member_overload(replace, "@replace", STRING_TYPE, vec![STRING_TYPE, STRING_TYPE, DYN_TYPE], replace_all)?;
-    let some = vec![STRING_TYPE, STRING_TYPE, INT_TYPE, DYN_TYPE];
-    env.add_member_overload(replace, "@replace_n", STRING_TYPE, some, replace_some)?;
+    let counted_types = vec![STRING_TYPE, STRING_TYPE, INT_TYPE, DYN_TYPE];
+    env.add_member_overload(replace, "@replace_n", STRING_TYPE, counted_types, replace_some)?;
     env.add_member_overload(join, "@join", LIST_TYPE, vec![DYN_TYPE], join_plainly)?;
     env.add_member_overload(join, "@join_by", LIST_TYPE, vec![STRING_TYPE, DYN_TYPE], join_by)
 }

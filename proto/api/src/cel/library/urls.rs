@@ -45,12 +45,12 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
 
     /// Maps each query parameter to all of its values.
     fn get_query(url: &Url) -> CelMap<'static> {
-        let mut all: HashMap<CelMapKey<'static>, Vec<String>> = HashMap::new();
+        let mut parameters: HashMap<CelMapKey<'static>, Vec<String>> = HashMap::new();
         for pair in url.0[4].split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            all.entry(decoded(name).into()).or_default().push(decoded(value));
+            parameters.entry(percent_decode(name).into()).or_default().push(percent_decode(value));
         }
-        let entries = all.into_iter().map(|(name, values)| (name, Box::new(texts(values)) as Box<dyn Val>));
+        let entries = parameters.into_iter().map(|(name, values)| (name, Box::new(texts(values)) as Box<dyn Val>));
         CelMap::from(entries.collect::<HashMap<_, _>>())
     }
 
@@ -66,15 +66,16 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
 
 /// Parses an absolute URL or an absolute path.
 pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
-    if text.is_empty() || text.contains(|c: char| c.is_control() || c == ' ') {
+    if text.is_empty() || text.contains(|character: char| character.is_control() || character == ' ') {
         return None;
     }
 
     let (scheme, rest) = match text.split_once(':') {
         Some((scheme, rest)) if !text.starts_with('/') => {
-            let is_scheme_char = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-            (scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(is_scheme_char))
-                .then_some((scheme, rest))?
+            let is_scheme_char = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
+            (scheme.starts_with(|character: char| character.is_ascii_alphabetic())
+                && scheme.chars().all(is_scheme_char))
+            .then_some((scheme, rest))?
         }
         _ => text.starts_with('/').then_some(("", text))?,
     };
@@ -92,10 +93,10 @@ pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
         _ => (host, ""),
     };
 
-    port.bytes().all(|b| b.is_ascii_digit()).then(|| [scheme, host, port, path, query].map(String::from))
+    port.bytes().all(|byte| byte.is_ascii_digit()).then(|| [scheme, host, port, path, query].map(String::from))
 }
 
 /// Decodes a query component: `+` is a space, and `%41` is a percent-encoded byte.
-fn decoded(part: &str) -> String {
+fn percent_decode(part: &str) -> String {
     percent_encoding::percent_decode_str(&part.replace('+', " ")).decode_utf8_lossy().into_owned()
 }

@@ -84,11 +84,13 @@ impl<'s> Type<'s> {
     pub fn is_compatible(&self, other: &Type<'s>) -> bool {
         match (self, other) {
             (Type::Dyn | Type::Null, _) | (_, Type::Dyn | Type::Null) => true,
-            (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => a.is_compatible(b),
+            (Type::List(left), Type::List(right)) | (Type::Optional(left), Type::Optional(right)) => {
+                left.is_compatible(right)
+            }
             (Type::Map(ak, av), Type::Map(bk, bv)) => ak.is_compatible(bk) && av.is_compatible(bv),
-            (Type::Schema(a), Type::Schema(b)) => a == b || !a.0.is_nominal() || !b.0.is_nominal(),
+            (Type::Schema(left), Type::Schema(right)) => left == right || !left.0.is_nominal() || !right.0.is_nominal(),
             (Type::Object(_) | Type::Schema(_), Type::Object(_) | Type::Schema(_)) => true,
-            (a, b) => a == b,
+            (left, right) => left == right,
         }
     }
 
@@ -101,8 +103,8 @@ impl<'s> Type<'s> {
     pub fn unify(self, other: Type<'s>) -> Type<'s> {
         match (self, other) {
             (Type::Null, other) | (other, Type::Null) => other,
-            (Type::List(a), Type::List(b)) => Type::list(a.unify(*b)),
-            (a, b) if a == b => a,
+            (Type::List(left), Type::List(right)) => Type::list(left.unify(*right)),
+            (left, right) if left == right => left,
             _ => Type::Dyn,
         }
     }

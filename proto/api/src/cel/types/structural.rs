@@ -153,7 +153,9 @@ fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
             add(name, field, is_sent(property));
         }
     }
-    identity_fields.into_iter().for_each(|(name, field)| add(&name, field, true));
+    for (name, field) in identity_fields {
+        add(&name, field, true);
+    }
 
     Declared { shape: Shape::Object(fields), size_max: 0, bytes_min }
 }
@@ -168,11 +170,11 @@ fn identity() -> [(String, Declared); 3] {
 
 /// Whether the schema declares all of those fields itself, in which case its limits apply.
 fn is_identified(schema: &Value) -> bool {
-    let text = |path: &[&str]| meta::str_at(schema, path) == "string";
-    text(&["properties", "apiVersion", "type"])
-        && text(&["properties", "kind", "type"])
-        && text(&["properties", "metadata", "properties", "name", "type"])
-        && text(&["properties", "metadata", "properties", "generateName", "type"])
+    let is_string = |path: &[&str]| meta::str_at(schema, path) == "string";
+    is_string(&["properties", "apiVersion", "type"])
+        && is_string(&["properties", "kind", "type"])
+        && is_string(&["properties", "metadata", "properties", "name", "type"])
+        && is_string(&["properties", "metadata", "properties", "generateName", "type"])
 }
 
 fn text(schema: &Value) -> Declared {

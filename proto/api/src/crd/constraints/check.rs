@@ -81,7 +81,7 @@ impl Walk {
         }
 
         if !want.enumeration.is_empty() && !want.enumeration.contains(value) {
-            let shown: Vec<String> = want.enumeration.iter().map(plain).collect();
+            let shown: Vec<String> = want.enumeration.iter().map(plain_text).collect();
             let supported: Vec<&str> = shown.iter().map(String::as_str).collect();
             self.found.schema.push(FieldError::not_supported(path(at), value.clone(), &supported));
         }
@@ -99,9 +99,9 @@ impl Walk {
         };
         if !fits {
             let path = path(at);
-            let is = type_of(value);
-            let detail = format!("{path} in body must be of type {wanted}: \"{is}\"");
-            self.found.schema.push(FieldError::type_invalid(path, is, detail));
+            let actual_type = type_of(value);
+            let detail = format!("{path} in body must be of type {wanted}: \"{actual_type}\"");
+            self.found.schema.push(FieldError::type_invalid(path, actual_type, detail));
         }
     }
 
@@ -143,10 +143,10 @@ impl Walk {
         let mut seen = HashSet::new();
         let mut reported = HashSet::new();
         for (index, item) in items.iter().enumerate() {
-            let Some(same) = want.uniqueness.identity(item) else { return };
-            if !seen.insert(same.to_string()) && reported.insert(same.to_string()) {
+            let Some(identity) = want.uniqueness.identity(item) else { return };
+            if !seen.insert(identity.to_string()) && reported.insert(identity.to_string()) {
                 let here = Trail { parent: at, step: Step::Index(index) };
-                self.found.lists.push(FieldError::duplicate(here.to_string(), same));
+                self.found.lists.push(FieldError::duplicate(here.to_string(), identity));
             }
         }
     }
@@ -173,18 +173,18 @@ impl Walk {
         let absent = want.required.iter().filter(|key| !members.contains_key(&***key));
         self.found.schema.extend(absent.map(|key| missing(key)));
         if want.embedded {
-            let set = |key: &str| members.get(key).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
-            self.found.embedded.extend(["apiVersion", "kind"].into_iter().filter(|key| !set(key)).map(missing));
+            let is_set = |key: &str| members.get(key).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
+            self.found.embedded.extend(["apiVersion", "kind"].into_iter().filter(|key| !is_set(key)).map(missing));
         }
     }
 
-    fn size(&mut self, want: &Constraints, size: usize, what: &str, at: Location<'_>) {
+    fn size(&mut self, want: &Constraints, size: usize, unit: &str, at: Location<'_>) {
         if let Some(max) = want.size.max.filter(|max| size > *max) {
             self.found.schema.push(FieldError::too_many(path(at), size, max));
         }
         if let Some(min) = want.size.min.filter(|min| size < *min) {
             let path = path(at);
-            let detail = format!("{path} in body should have at least {min} {what}");
+            let detail = format!("{path} in body should have at least {min} {unit}");
             self.found.schema.push(FieldError::invalid(path, size, detail));
         }
     }
@@ -210,8 +210,12 @@ impl Walk {
             }
         }
 
-        let failed: Vec<_> =
-            want.all_of.iter().map(|schema| self.check_isolated(schema, value, at)).filter(|e| !e.is_empty()).collect();
+        let failed: Vec<_> = want
+            .all_of
+            .iter()
+            .map(|schema| self.check_isolated(schema, value, at))
+            .filter(|errors| !errors.is_empty())
+            .collect();
         if !failed.is_empty() {
             let suffix = if failed.len() == want.all_of.len() { ". None validated" } else { "" };
             self.found.schema.extend(failed.into_iter().flatten());
@@ -227,14 +231,14 @@ impl Walk {
     /// match.
     fn alternatives(
         &mut self,
-        all: &[Constraints],
+        schemas: &[Constraints],
         value: &Value,
         at: Location<'_>,
         stop_at_first: bool,
     ) -> (usize, Vec<FieldError>) {
         let mut valid_count = 0;
         let mut nearest = None::<Vec<FieldError>>;
-        for schema in all {
+        for schema in schemas {
             let errs = self.check_isolated(schema, value, at);
             if errs.is_empty() {
                 valid_count += 1;
@@ -296,6 +300,6 @@ fn type_of(value: &Value) -> &'static str {
 }
 
 /// Formats a string without quotes, and any other value as JSON.
-fn plain(value: &Value) -> String {
+fn plain_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_string)
 }

@@ -103,16 +103,16 @@ impl Format {
             Format::Email => is_email(text),
             Format::HexColor => {
                 let hex = text.strip_prefix('#').unwrap_or(text);
-                matches!(hex.len(), 3 | 6) && hex.bytes().all(|b| b.is_ascii_hexdigit())
+                matches!(hex.len(), 3 | 6) && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
             }
             Format::Hostname => is_hostname(text),
             Format::Ipv4 => text.parse::<Ipv4Addr>().is_ok(),
             Format::Ipv6 => text.parse::<Ipv6Addr>().is_ok(),
             Format::Isbn => Format::Isbn10.is_valid(text) || Format::Isbn13.is_valid(text),
             Format::Isbn10 => isbn10(text),
-            Format::Isbn13 => digits(text).is_some_and(|d| d.len() == 13 && checksum_13(&d)),
+            Format::Isbn13 => digits(text).is_some_and(|digits| digits.len() == 13 && checksum_13(&digits)),
             Format::Mac => is_mac(text),
-            Format::ObjectId => text.len() == 24 && text.bytes().all(|b| b.is_ascii_hexdigit()),
+            Format::ObjectId => text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit()),
             Format::RgbColor => RGB.is_match(text),
             Format::Ssn => SSN.is_match(text),
             Format::Uri => is_uri(text),
@@ -133,25 +133,30 @@ fn regex(text: &str) -> Regex {
 
 /// The digits of a number, ignoring spaces and hyphens. `None` if it contains anything else.
 fn digits(text: &str) -> Option<Vec<u32>> {
-    text.chars().filter(|c| !matches!(c, ' ' | '-')).map(|c| c.to_digit(10)).collect()
+    text.chars().filter(|character| !matches!(character, ' ' | '-')).map(|character| character.to_digit(10)).collect()
 }
 
 fn luhn(digits: &[u32]) -> bool {
-    let double = |n: u32| if n > 4 { n * 2 - 9 } else { n * 2 };
-    let sum: u32 = digits.iter().rev().enumerate().map(|(i, n)| if i % 2 == 1 { double(*n) } else { *n }).sum();
+    let double = |digit: u32| if digit > 4 { digit * 2 - 9 } else { digit * 2 };
+    let sum: u32 =
+        digits.iter().rev().enumerate().map(|(i, digit)| if i % 2 == 1 { double(*digit) } else { *digit }).sum();
     sum.is_multiple_of(10)
 }
 
 fn checksum_13(digits: &[u32]) -> bool {
-    let sum: u32 = digits.iter().enumerate().map(|(i, n)| if i % 2 == 1 { n * 3 } else { *n }).sum();
+    let sum: u32 = digits.iter().enumerate().map(|(i, digit)| if i % 2 == 1 { digit * 3 } else { *digit }).sum();
     sum.is_multiple_of(10)
 }
 
 fn isbn10(text: &str) -> bool {
-    let clean: Vec<char> = text.chars().filter(|c| !matches!(c, ' ' | '-')).collect();
-    let value = |(i, c): (usize, &char)| if i == 9 && *c == 'X' { Some(10) } else { c.to_digit(10) };
+    let clean: Vec<char> = text.chars().filter(|character| !matches!(character, ' ' | '-')).collect();
+    let value =
+        |(i, character): (usize, &char)| if i == 9 && *character == 'X' { Some(10) } else { character.to_digit(10) };
     let values: Option<Vec<u32>> = clean.iter().enumerate().map(value).collect();
-    values.is_some_and(|v| v.len() == 10 && v.iter().zip((1..=10).rev()).map(|(n, by)| n * by).sum::<u32>() % 11 == 0)
+    values.is_some_and(|values| {
+        values.len() == 10
+            && values.iter().zip((1..=10).rev()).map(|(digit, weight)| digit * weight).sum::<u32>() % 11 == 0
+    })
 }
 
 fn is_cidr(text: &str) -> bool {
@@ -170,48 +175,55 @@ fn is_duration(text: &str) -> bool {
 fn is_email(text: &str) -> bool {
     let address = text.rsplit_once('<').and_then(|(_, rest)| rest.strip_suffix('>')).unwrap_or(text);
     let Some((local, domain)) = address.rsplit_once('@') else { return false };
-    let odd = |c: char| c.is_whitespace() || c.is_control() || "()<>[]:;@\\,\"".contains(c);
-    !local.is_empty() && !domain.is_empty() && !local.contains(odd) && !domain.contains(odd) && !domain.ends_with('.')
+    let is_special =
+        |character: char| character.is_whitespace() || character.is_control() || "()<>[]:;@\\,\"".contains(character);
+    !local.is_empty()
+        && !domain.is_empty()
+        && !local.contains(is_special)
+        && !domain.contains(is_special)
+        && !domain.ends_with('.')
 }
 
 fn is_hostname(text: &str) -> bool {
-    let label = |l: &str| {
-        !l.is_empty()
-            && l.len() <= 63
-            && !l.starts_with('-')
-            && !l.ends_with('-')
-            && l.chars().all(|c| c.is_alphanumeric() || c == '-')
+    let label = |label: &str| {
+        !label.is_empty()
+            && label.len() <= 63
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+            && label.chars().all(|character| character.is_alphanumeric() || character == '-')
     };
     text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(label)
 }
 
 fn is_mac(text: &str) -> bool {
-    let separated = |by: char, width: usize| {
-        let parts: Vec<&str> = text.split(by).collect();
+    let separated = |separator: char, width: usize| {
+        let parts: Vec<&str> = text.split(separator).collect();
         matches!(parts.len() * width, 12 | 16 | 40)
-            && parts.iter().all(|p| p.len() == width && p.bytes().all(|b| b.is_ascii_hexdigit()))
+            && parts.iter().all(|part| part.len() == width && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
     separated(':', 2) || separated('-', 2) || separated('.', 4)
 }
 
 /// An absolute URI or an absolute path, as in an HTTP request.
 fn is_uri(text: &str) -> bool {
-    let clean = !text.is_empty() && !text.chars().any(|c| c.is_control() || c == ' ');
-    let scheme = text.split_once(':').is_some_and(|(scheme, rest)| {
-        let letters = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(letters) && !rest.is_empty()
+    let is_clean = !text.is_empty() && !text.chars().any(|character| character.is_control() || character == ' ');
+    let has_scheme = text.split_once(':').is_some_and(|(scheme, rest)| {
+        let letters = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
+        scheme.starts_with(|character: char| character.is_ascii_alphabetic())
+            && scheme.chars().all(letters)
+            && !rest.is_empty()
     });
-    clean && (scheme || text.starts_with('/'))
+    is_clean && (has_scheme || text.starts_with('/'))
 }
 
 fn is_uuid(text: &str, version: u8) -> bool {
-    let hex: String = text.chars().filter(|c| *c != '-').collect();
+    let hex: String = text.chars().filter(|character| *character != '-').collect();
     let dashes: Vec<usize> = text.match_indices('-').map(|(at, _)| at).collect();
-    let shaped = hex.len() == 32
-        && hex.bytes().all(|b| b.is_ascii_hexdigit())
+    let is_well_formed = hex.len() == 32
+        && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
         && (dashes.is_empty() || dashes == [8, 13, 18, 23]);
     let digit = |at: usize| hex.as_bytes().get(at).map(u8::to_ascii_lowercase).unwrap_or_default();
-    shaped && (version == 0 || digit(12) == b'0' + version && (version == 3 || b"89ab".contains(&digit(16))))
+    is_well_formed && (version == 0 || digit(12) == b'0' + version && (version == 3 || b"89ab".contains(&digit(16))))
 }
 
 #[cfg(test)]

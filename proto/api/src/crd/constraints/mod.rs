@@ -95,8 +95,10 @@ impl Constraints {
     /// Ignores anything nested deeper than `depth`.
     fn read_at(schema: &Value, depth: usize) -> Constraints {
         let Some(below) = depth.checked_sub(1) else { return Constraints::default() };
-        let part = |key: &str| schema.get(key).filter(|v| v.is_object()).map(|v| Constraints::read_at(v, below));
-        let parts = |key: &str| list(schema, key).map(|v| Constraints::read_at(v, below)).collect::<Vec<_>>();
+        let part = |key: &str| {
+            schema.get(key).filter(|inner| inner.is_object()).map(|inner| Constraints::read_at(inner, below))
+        };
+        let parts = |key: &str| list(schema, key).map(|inner| Constraints::read_at(inner, below)).collect::<Vec<_>>();
         let names = |key: &str| list(schema, key).filter_map(Value::as_str).map(Into::into).collect::<Vec<Box<str>>>();
 
         let kind = Type::named(text(schema, "type"));
@@ -104,7 +106,8 @@ impl Constraints {
         let composed =
             Composed { all_of: parts("allOf"), any_of: parts("anyOf"), one_of: parts("oneOf"), not: part("not") };
         let rules = Rule::read_all(schema);
-        let properties: Vec<_> = properties.map(|(k, v)| (k.as_str().into(), Constraints::read_at(v, below))).collect();
+        let properties: Vec<_> =
+            properties.map(|(name, inner)| (name.as_str().into(), Constraints::read_at(inner, below))).collect();
         let additional = part("additionalProperties").map(Box::new);
         let items = part("items").map(Box::new);
         let inner = || properties.iter().map(|(_, inner)| inner).chain(additional.as_deref()).chain(items.as_deref());
@@ -120,7 +123,7 @@ impl Constraints {
             format: Format::named(text(schema, "format")),
             enumeration: list(schema, "enum").cloned().collect(),
             numbers: Numbers::read(schema, kind).map(Box::new),
-            pattern: schema.get("pattern").and_then(Value::as_str).map(|p| Box::new(Pattern::new(p))),
+            pattern: schema.get("pattern").and_then(Value::as_str).map(|pattern| Box::new(Pattern::new(pattern))),
             size: Size::read(schema, kind),
             uniqueness: match text(schema, "x-kubernetes-list-type") {
                 "set" => Uniqueness::Set,
@@ -131,7 +134,7 @@ impl Constraints {
             properties,
             additional,
             items,
-            composed: Some(composed).filter(|c| !c.is_empty()).map(Box::new),
+            composed: Some(composed).filter(|composed| !composed.is_empty()).map(Box::new),
         }
     }
 }
@@ -170,18 +173,20 @@ impl Type {
 impl Size {
     /// Subschemas of a composition set size bounds without a type, so the keyword determines which bound applies.
     fn read(schema: &Value, kind: Option<Type>) -> Size {
-        let number = |key: &str| schema.get(key).and_then(Value::as_u64).and_then(|n| usize::try_from(n).ok());
-        let of = |min: &str, max: &str| Size { min: number(min), max: number(max) };
-        let length = of("minLength", "maxLength");
-        let items = of("minItems", "maxItems");
-        let properties = of("minProperties", "maxProperties");
+        let number =
+            |key: &str| schema.get(key).and_then(Value::as_u64).and_then(|number| usize::try_from(number).ok());
+        let size_between = |min: &str, max: &str| Size { min: number(min), max: number(max) };
+        let length = size_between("minLength", "maxLength");
+        let items = size_between("minItems", "maxItems");
+        let properties = size_between("minProperties", "maxProperties");
         match kind {
             Some(Type::String) => length,
             Some(Type::Array) => items,
             Some(Type::Object) => properties,
-            _ => {
-                [length, items, properties].into_iter().find(|s| s.min.is_some() || s.max.is_some()).unwrap_or_default()
-            }
+            _ => [length, items, properties]
+                .into_iter()
+                .find(|size| size.min.is_some() || size.max.is_some())
+                .unwrap_or_default(),
         }
     }
 }

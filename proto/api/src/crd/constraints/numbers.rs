@@ -19,16 +19,16 @@ impl Numbers {
     /// Returns `None` if the schema is not numeric.
     pub fn read(schema: &Value, kind: Option<Type>) -> Option<Numbers> {
         let number = |key: &str| schema.get(key).and_then(Value::as_number).cloned();
-        let bound = |key: &str, exclusive: &str| number(key).map(|n| (n, super::flag(schema, exclusive)));
-        let all = Numbers {
+        let bound = |key: &str, exclusive: &str| number(key).map(|number| (number, super::flag(schema, exclusive)));
+        let numbers = Numbers {
             kind,
             format: super::text(schema, "format").into(),
             minimum: bound("minimum", "exclusiveMinimum"),
             maximum: bound("maximum", "exclusiveMaximum"),
             multiple_of: number("multipleOf"),
         };
-        let bounds = all.minimum.is_some() || all.maximum.is_some() || all.multiple_of.is_some();
-        (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(all)
+        let bounds = numbers.minimum.is_some() || numbers.maximum.is_some() || numbers.multiple_of.is_some();
+        (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(numbers)
     }
 
     /// Appends validation errors for `number` at `path`.
@@ -66,20 +66,30 @@ impl Numbers {
 
     /// Checks that a number is in range for the type and format. As upstream, this also applies to the schema's own
     /// bounds.
-    fn fits(&self, number: &Number, what: &str, path: &str, errs: &mut Vec<FieldError>) {
+    fn fits(&self, number: &Number, subject: &str, path: &str, errs: &mut Vec<FieldError>) {
         let Some(kind) = self.kind else { return };
         let integer = as_integer(number);
         let (fits, format) = match (kind, &*self.format) {
-            (Type::Integer, "int32") => (integer.is_some_and(|n| i32::try_from(n).is_ok()), "with format int32"),
-            (Type::Integer, "uint32") => (integer.is_some_and(|n| u32::try_from(n).is_ok()), "with format uint32"),
-            (Type::Integer, "uint64") => (integer.is_some_and(|n| u64::try_from(n).is_ok()), "with format uint64"),
-            (Type::Integer, "int64") => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "with format int64"),
-            (Type::Integer, _) => (integer.is_some_and(|n| i64::try_from(n).is_ok()), "(default format)"),
-            (_, "float") => (number.as_f64().is_some_and(|n| n.abs() <= f64::from(f32::MAX)), "with format float"),
+            (Type::Integer, "int32") => {
+                (integer.is_some_and(|number| i32::try_from(number).is_ok()), "with format int32")
+            }
+            (Type::Integer, "uint32") => {
+                (integer.is_some_and(|number| u32::try_from(number).is_ok()), "with format uint32")
+            }
+            (Type::Integer, "uint64") => {
+                (integer.is_some_and(|number| u64::try_from(number).is_ok()), "with format uint64")
+            }
+            (Type::Integer, "int64") => {
+                (integer.is_some_and(|number| i64::try_from(number).is_ok()), "with format int64")
+            }
+            (Type::Integer, _) => (integer.is_some_and(|number| i64::try_from(number).is_ok()), "(default format)"),
+            (_, "float") => {
+                (number.as_f64().is_some_and(|number| number.abs() <= f64::from(f32::MAX)), "with format float")
+            }
             _ => (true, ""),
         };
         if !fits {
-            let detail = format!("{what} value must be of type {} {format} in {path}", kind.name());
+            let detail = format!("{subject} value must be of type {} {format} in {path}", kind.name());
             errs.push(FieldError::invalid("<nil>", "", detail));
         }
     }
@@ -87,15 +97,15 @@ impl Numbers {
 
 /// The number as an integer, or `None` if it has a fractional part. `2.0` is 2.
 pub(super) fn as_integer(number: &Number) -> Option<i128> {
-    let float = || number.as_f64().filter(|n| n.fract() == 0.0 && n.abs() < 1e30);
+    let float = || number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e30);
     #[expect(clippy::cast_possible_truncation, reason = "the value is an integer far below the maximum")]
-    number.as_i128().or_else(|| float().map(|n| n as i128))
+    number.as_i128().or_else(|| float().map(|number| number as i128))
 }
 
-fn compare(a: &Number, b: &Number) -> std::cmp::Ordering {
-    match (as_integer(a), as_integer(b)) {
-        (Some(a), Some(b)) => a.cmp(&b),
-        _ => a.as_f64().unwrap_or(f64::NAN).total_cmp(&b.as_f64().unwrap_or(f64::NAN)),
+fn compare(left: &Number, right: &Number) -> std::cmp::Ordering {
+    match (as_integer(left), as_integer(right)) {
+        (Some(left), Some(right)) => left.cmp(&right),
+        _ => left.as_f64().unwrap_or(f64::NAN).total_cmp(&right.as_f64().unwrap_or(f64::NAN)),
     }
 }
 

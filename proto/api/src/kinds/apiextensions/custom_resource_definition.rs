@@ -100,7 +100,7 @@ impl Rules for CustomResourceDefinition {
             "message": "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon",
         });
         let mut conditions = meta::list_at(object, &["status", "conditions"]).to_vec();
-        conditions.retain(|c| meta::str_at(c, &["type"]) != CONDITION_TERMINATING);
+        conditions.retain(|condition| meta::str_at(condition, &["type"]) != CONDITION_TERMINATING);
         conditions.push(condition);
         strategy::set_member(object, "status", "conditions", Some(conditions.into()));
     }
@@ -113,5 +113,5 @@ impl Rules for CustomResourceDefinition {
 /// The version in which objects are stored.
 fn storage_version(object: &Value) -> Option<&str> {
     let versions = meta::list_at(object, &["spec", "versions"]);
-    versions.iter().find(|v| meta::bool_at(v, &["storage"])).map(|v| meta::str_at(v, &["name"]))
+    versions.iter().find(|version| meta::bool_at(version, &["storage"])).map(|version| meta::str_at(version, &["name"]))
 }

@@ -62,11 +62,12 @@ impl Rules for APIService {
             format!("{}/{}", service("namespace"), service("name"))
         };
         let conditions = meta::list_at(object, &["status", "conditions"]);
-        let available = conditions.iter().find(|c| meta::str_at(c, &["type"]) == "Available");
-        let available = available.map_or("Unknown".to_owned(), |c| match meta::str_at(c, &["status"]) {
-            "True" => "True".to_owned(),
-            status => format!("{status} ({})", meta::str_at(c, &["reason"])),
-        });
+        let available = conditions.iter().find(|condition| meta::str_at(condition, &["type"]) == "Available");
+        let available =
+            available.map_or("Unknown".to_owned(), |condition| match meta::str_at(condition, &["status"]) {
+                "True" => "True".to_owned(),
+                status => format!("{status} ({})", meta::str_at(condition, &["reason"])),
+            });
         vec![backend.into(), available.into(), age(object, now)]
     }
 

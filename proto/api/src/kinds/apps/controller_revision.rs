@@ -27,8 +27,12 @@ impl Rules for ControllerRevision {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let owner = meta::controller_of(obj).map(|o| {
-            owner_text(meta::str_at(o, &["apiVersion"]), meta::str_at(o, &["kind"]), meta::str_at(o, &["name"]))
+        let owner = meta::controller_of(obj).map(|owner| {
+            owner_text(
+                meta::str_at(owner, &["apiVersion"]),
+                meta::str_at(owner, &["kind"]),
+                meta::str_at(owner, &["name"]),
+            )
         });
         vec![owner.unwrap_or_else(|| NONE.into()).into(), number(obj, &["revision"]).into(), age(obj, now)]
     }

@@ -19,9 +19,14 @@ impl Rules for DaemonSet {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        let was: i64 = meta::annotation(old, TEMPLATE_GENERATION).and_then(|g| g.parse().ok()).unwrap_or(0);
-        let changed = meta::at(new, &["spec", "template"]) != meta::at(old, &["spec", "template"]);
-        meta::set_annotation(new, TEMPLATE_GENERATION, &was.saturating_add(i64::from(changed)).to_string());
+        let old_generation: i64 =
+            meta::annotation(old, TEMPLATE_GENERATION).and_then(|generation| generation.parse().ok()).unwrap_or(0);
+        let is_changed = meta::at(new, &["spec", "template"]) != meta::at(old, &["spec", "template"]);
+        meta::set_annotation(
+            new,
+            TEMPLATE_GENERATION,
+            &old_generation.saturating_add(i64::from(is_changed)).to_string(),
+        );
     }
 
     fn generation(&self) -> Generation {

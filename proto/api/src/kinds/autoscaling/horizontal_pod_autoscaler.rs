@@ -111,7 +111,7 @@ fn autoscaler(obj: &Value, now: Timestamp) -> Vec<Value> {
         meta::str_at(obj, &["spec", "scaleTargetRef", "kind"]),
         meta::str_at(obj, &["spec", "scaleTargetRef", "name"])
     );
-    let least = meta::i64_at(obj, &["spec", "minReplicas"]).map_or(UNSET.to_string(), |n| n.to_string());
+    let least = meta::i64_at(obj, &["spec", "minReplicas"]).map_or(UNSET.to_string(), |replicas| replicas.to_string());
     vec![
         reference.into(),
         metrics(obj).into(),
@@ -144,14 +144,17 @@ fn metrics(obj: &Value) -> String {
             }
         };
 
-        let status = current.get(i).and_then(|c| c.get(source)).and_then(|c| c.get("current"));
-        let target = spec.get(source).and_then(|s| s.get("target")).cloned().unwrap_or_default();
-        let percent = |v: Option<&Value>| {
-            v.and_then(|v| v.get("averageUtilization")).and_then(Value::as_i64).map(|n| format!("{n}%"))
+        let status = current.get(i).and_then(|metric| metric.get(source)).and_then(|metric| metric.get("current"));
+        let target = spec.get(source).and_then(|metric| metric.get("target")).cloned().unwrap_or_default();
+        let percent = |values: Option<&Value>| {
+            values
+                .and_then(|values| values.get("averageUtilization"))
+                .and_then(Value::as_i64)
+                .map(|percent| format!("{percent}%"))
         };
-        let amount = |v: Option<&Value>| {
-            let held = v.and_then(|v| v.get("averageValue").or_else(|| v.get("value")));
-            held.and_then(Quantity::from_value).map(|q| q.to_string())
+        let amount = |values: Option<&Value>| {
+            let held = values.and_then(|values| values.get("averageValue").or_else(|| values.get("value")));
+            held.and_then(Quantity::from_value).map(|quantity| quantity.to_string())
         };
         let is_average = target.get("averageValue").is_some() && matches!(source, "object" | "external");
 
@@ -164,10 +167,10 @@ fn metrics(obj: &Value) -> String {
         shown.push(format!("{name}{current_text}/{target_text}{}", if is_average { " (avg)" } else { "" }));
     }
 
-    let more = shown.len().saturating_sub(2);
+    let omitted = shown.len().saturating_sub(2);
     shown.truncate(2);
     let text = shown.join(", ");
-    if more > 0 { format!("{text} + {more} more...") } else { text }
+    if omitted > 0 { format!("{text} + {omitted} more...") } else { text }
 }
 
 fn fill(map: &mut Map, version: &str) {

@@ -153,8 +153,10 @@ fn create(obj: &mut Value) {
 
 fn job_status(obj: &Value) -> &'static str {
     let is_true = |name: &str| {
-        let mut all = meta::list_at(obj, &["status", "conditions"]).iter();
-        all.any(|c| meta::str_at(c, &["type"]) == name && meta::str_at(c, &["status"]) == "True")
+        let mut conditions = meta::list_at(obj, &["status", "conditions"]).iter();
+        conditions.any(|condition| {
+            meta::str_at(condition, &["type"]) == name && meta::str_at(condition, &["status"]) == "True"
+        })
     };
 
     for condition in ["Complete", "Failed"] {

@@ -86,7 +86,10 @@ impl Rules for CertificateSigningRequest {
 
         let mut states = Vec::new();
         for condition in ["Approved", "Denied", "Failed"] {
-            if meta::list_at(obj, &["status", "conditions"]).iter().any(|c| meta::str_at(c, &["type"]) == condition) {
+            if meta::list_at(obj, &["status", "conditions"])
+                .iter()
+                .any(|entry| meta::str_at(entry, &["type"]) == condition)
+            {
                 states.push(condition);
             }
         }

@@ -44,10 +44,10 @@ fn lease(errs: &mut Vec<FieldError>, obj: &Value) {
     let null = Value::Null;
     let spec = obj.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
-    if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|s| *s <= 0) {
+    if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         errs.push(FieldError::invalid(path.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
     }
-    if let Some(count) = int(spec, "leaseTransitions").filter(|n| *n < 0) {
+    if let Some(count) = int(spec, "leaseTransitions").filter(|count| *count < 0) {
         errs.push(FieldError::invalid(path.child("leaseTransitions"), count, NEGATIVE));
     }
 }

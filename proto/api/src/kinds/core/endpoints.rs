@@ -37,19 +37,19 @@ impl Rules for Endpoints {
 }
 
 fn endpoints(obj: &Value) -> String {
-    let mut all = Vec::new();
+    let mut endpoints = Vec::new();
     for subset in meta::list_at(obj, &["subsets"]) {
         let ports = meta::list_at(subset, &["ports"]);
         for address in meta::list_at(subset, &["addresses"]) {
             let ip = meta::str_at(address, &["ip"]);
             if ports.is_empty() {
-                all.push(ip.to_string());
+                endpoints.push(ip.to_string());
             }
             for port in ports {
                 let number = meta::i64_at(port, &["port"]).unwrap_or(0);
-                all.push(if ip.contains(':') { format!("[{ip}]:{number}") } else { format!("{ip}:{number}") });
+                endpoints.push(if ip.contains(':') { format!("[{ip}]:{number}") } else { format!("{ip}:{number}") });
             }
         }
     }
-    first_three(&all, NONE)
+    first_three(&endpoints, NONE)
 }

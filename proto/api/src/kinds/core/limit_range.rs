@@ -40,5 +40,9 @@ impl Rules for LimitRange {
 fn fill(limit: &mut Map, target: &str, source: &str) {
     let Some(amounts) = limit.get(source).and_then(Value::as_object).cloned() else { return };
     or(limit, target, empty());
-    with(limit, target, |target| amounts.into_iter().for_each(|(name, amount)| or(target, &name, amount)));
+    with(limit, target, |target| {
+        for (name, amount) in amounts {
+            or(target, &name, amount);
+        }
+    });
 }

@@ -103,8 +103,10 @@ fn pod_security_labels(errs: &mut Vec<FieldError>, obj: &Value) {
         }
         let key = format!("{key}-version");
         if let Some(version) = meta::label(obj, &key) {
-            let minor = version.strip_prefix("v1.").filter(|m| !m.is_empty() && m.bytes().all(|c| c.is_ascii_digit()));
-            if version != "latest" && minor.is_none_or(|m| m.len() > 1 && m.starts_with('0')) {
+            let minor = version
+                .strip_prefix("v1.")
+                .filter(|minor| !minor.is_empty() && minor.bytes().all(|byte| byte.is_ascii_digit()));
+            if version != "latest" && minor.is_none_or(|minor| minor.len() > 1 && minor.starts_with('0')) {
                 errs.push(FieldError::invalid(at.key(&key), version, "must be \"latest\" or \"v1.x\""));
             }
         }

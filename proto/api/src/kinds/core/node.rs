@@ -22,7 +22,8 @@ impl Rules for Node {
         // `podCIDR` is the first of `podCIDRs`. A client may set either.
         with(map, "spec", |spec| {
             let single = defaults::text(spec, "podCIDR").to_string();
-            let first = spec.get("podCIDRs").and_then(|l| l.get(0)).and_then(Value::as_str).unwrap_or("").to_string();
+            let first =
+                spec.get("podCIDRs").and_then(|cidrs| cidrs.get(0)).and_then(Value::as_str).unwrap_or("").to_string();
             if !single.is_empty() && single != first {
                 spec.insert("podCIDRs".into(), json!([single]));
             } else if single.is_empty() && !first.is_empty() {
@@ -74,10 +75,11 @@ impl Rules for Node {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let ready =
-            meta::list_at(obj, &["status", "conditions"]).iter().find(|c| meta::str_at(c, &["type"]) == "Ready");
+        let ready = meta::list_at(obj, &["status", "conditions"])
+            .iter()
+            .find(|condition| meta::str_at(condition, &["type"]) == "Ready");
         let mut status = match ready {
-            Some(c) if meta::str_at(c, &["status"]) == "True" => "Ready".to_string(),
+            Some(condition) if meta::str_at(condition, &["status"]) == "True" => "Ready".to_string(),
             Some(_) => "NotReady".to_string(),
             None => "Unknown".to_string(),
         };
@@ -92,7 +94,7 @@ impl Rules for Node {
         for (key, value) in meta::labels(obj).into_iter().flatten() {
             match key.strip_prefix("node-role.kubernetes.io/") {
                 Some(role) if !role.is_empty() => roles.push(role),
-                _ if key == "kubernetes.io/role" => roles.extend(value.as_str().filter(|v| !v.is_empty())),
+                _ if key == "kubernetes.io/role" => roles.extend(value.as_str().filter(|role| !role.is_empty())),
                 _ => {}
             }
         }
@@ -100,9 +102,10 @@ impl Rules for Node {
         roles.dedup();
 
         let address = |kind: &str| {
-            let found =
-                meta::list_at(obj, &["status", "addresses"]).iter().find(|a| meta::str_at(a, &["type"]) == kind);
-            Value::from(found.map_or(NONE, |a| meta::str_at(a, &["address"])))
+            let found = meta::list_at(obj, &["status", "addresses"])
+                .iter()
+                .find(|address| meta::str_at(address, &["type"]) == kind);
+            Value::from(found.map_or(NONE, |address| meta::str_at(address, &["address"])))
         };
         let info = |key: &str| text_or(obj, &["status", "nodeInfo", key], "<unknown>");
         vec![

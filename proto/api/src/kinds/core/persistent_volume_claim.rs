@@ -47,8 +47,8 @@ impl Rules for PersistentVolumeClaim {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let bound = !meta::str_at(obj, &["spec", "volumeName"]).is_empty();
-        let when_bound = |value: Value| if bound { value } else { "".into() };
+        let is_bound = !meta::str_at(obj, &["spec", "volumeName"]).is_empty();
+        let when_bound = |value: Value| if is_bound { value } else { "".into() };
         vec![
             phase(obj),
             text(obj, &["spec", "volumeName"]),

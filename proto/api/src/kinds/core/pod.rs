@@ -131,12 +131,12 @@ impl Rules for Pod {
     }
 
     fn has_same_warnings(&self, new: &Value, old: &Value) -> bool {
-        let own = |pod| {
+        let annotation_warnings = |pod| {
             let mut found = Vec::new();
             warnings::annotations(&mut found, pod, "");
             found
         };
-        new["spec"].is_copy_of(&old["spec"]) && own(new) == own(old)
+        new["spec"].is_copy_of(&old["spec"]) && annotation_warnings(new) == annotation_warnings(old)
     }
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {

@@ -103,14 +103,15 @@ impl Rules for Service {
 }
 
 fn external(obj: &Value) -> String {
-    let given = || meta::list_at(obj, &["spec", "externalIPs"]).iter().filter_map(Value::as_str).map(str::to_string);
+    let external_ips =
+        || meta::list_at(obj, &["spec", "externalIPs"]).iter().filter_map(Value::as_str).map(str::to_string);
     match meta::str_at(obj, &["spec", "type"]) {
-        "ClusterIP" | "NodePort" => joined(given()),
+        "ClusterIP" | "NodePort" => joined(external_ips()),
         "LoadBalancer" => {
             let balanced = meta::list_at(obj, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
-            let mut all: Vec<String> = balanced.filter(|a| !a.is_empty()).collect();
-            all.extend(given());
-            if all.is_empty() { "<pending>".into() } else { all.join(",") }
+            let mut addresses: Vec<String> = balanced.filter(|address| !address.is_empty()).collect();
+            addresses.extend(external_ips());
+            if addresses.is_empty() { "<pending>".into() } else { addresses.join(",") }
         }
         "ExternalName" => meta::str_at(obj, &["spec", "externalName"]).to_string(),
         _ => "<unknown>".into(),

@@ -43,16 +43,16 @@ impl Rules for EndpointSlice {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let ports: Vec<String> = meta::list_at(obj, &["ports"])
             .iter()
-            .map(|p| match meta::i64_at(p, &["port"]) {
+            .map(|port| match meta::i64_at(port, &["port"]) {
                 Some(number) => number.to_string(),
-                None if meta::str_at(p, &["name"]).is_empty() => "*".into(),
-                None => meta::str_at(p, &["name"]).into(),
+                None if meta::str_at(port, &["name"]).is_empty() => "*".into(),
+                None => meta::str_at(port, &["name"]).into(),
             })
             .collect();
 
         let endpoints = meta::list_at(obj, &["endpoints"]).iter();
         let addresses: Vec<String> = endpoints
-            .flat_map(|e| meta::list_at(e, &["addresses"]))
+            .flat_map(|endpoint| meta::list_at(endpoint, &["addresses"]))
             .filter_map(Value::as_str)
             .map(str::to_string)
             .collect();

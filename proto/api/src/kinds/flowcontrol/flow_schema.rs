@@ -42,7 +42,8 @@ impl Rules for FlowSchema {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let dangling = meta::list_at(obj, &["status", "conditions"]).iter().find(|c| c["type"] == "Dangling");
+        let dangling =
+            meta::list_at(obj, &["status", "conditions"]).iter().find(|condition| condition["type"] == "Dangling");
         vec![
             text(obj, &["spec", "priorityLevelConfiguration", "name"]),
             meta::i64_at(obj, &["spec", "matchingPrecedence"]).unwrap_or(0).to_string().into(),

@@ -51,7 +51,7 @@ impl Rules for PriorityLevelConfiguration {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let number = |path: &[&str]| meta::i64_at(obj, path).map_or(NONE.to_owned(), |n| n.to_string());
+        let number = |path: &[&str]| meta::i64_at(obj, path).map_or(NONE.to_owned(), |number| number.to_string());
         let queuing = |key: &str| number(&["spec", "limited", "limitResponse", "queuing", key]);
         vec![
             text(obj, &["spec", "type"]),

@@ -35,11 +35,11 @@ impl Rules for Ingress {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let hosts: Vec<String> = meta::list_at(obj, &["spec", "rules"])
             .iter()
-            .map(|r| meta::str_at(r, &["host"]).to_string())
-            .filter(|h| !h.is_empty())
+            .map(|rule| meta::str_at(rule, &["host"]).to_string())
+            .filter(|host| !host.is_empty())
             .collect();
         let addresses = meta::list_at(obj, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
-        let addresses: Vec<String> = addresses.filter(|a| !a.is_empty()).collect();
+        let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
         let tls = !meta::list_at(obj, &["spec", "tls"]).is_empty();
         vec![
             text_or(obj, &["spec", "ingressClassName"], NONE),

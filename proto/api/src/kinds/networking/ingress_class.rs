@@ -36,10 +36,10 @@ impl Rules for IngressClass {
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let parameters = match meta::at(obj, &["spec", "parameters"]) {
-            Some(p) if p.is_object() => {
-                let group = meta::str_at(p, &["apiGroup"]);
+            Some(parameters) if parameters.is_object() => {
+                let group = meta::str_at(parameters, &["apiGroup"]);
                 let dot = if group.is_empty() { "" } else { "." };
-                format!("{}{dot}{group}/{}", meta::str_at(p, &["kind"]), meta::str_at(p, &["name"]))
+                format!("{}{dot}{group}/{}", meta::str_at(parameters, &["kind"]), meta::str_at(parameters, &["name"]))
             }
             _ => NONE.into(),
         };

@@ -15,7 +15,7 @@ impl Rules for NetworkPolicy {
             for direction in ["ingress", "egress"] {
                 each(spec, direction, |rule| each(rule, "ports", |port| or(port, "protocol", "TCP")));
             }
-            let egress = spec.get("egress").and_then(Value::as_array).is_some_and(|l| !l.is_empty());
+            let egress = spec.get("egress").and_then(Value::as_array).is_some_and(|rules| !rules.is_empty());
             or(spec, "policyTypes", if egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) });
         });
     }

@@ -50,17 +50,22 @@ impl Rules for ResourceClaim {
         let after = allocated(new);
         let mut devices = meta::list_at(new, &["status", "devices"]).to_vec();
         devices.retain(|device| !before.contains(&identity(device)) || after.contains(&identity(device)));
-        strategy::set_member(new, "status", "devices", Some(devices).filter(|all| !all.is_empty()).map(Value::from));
+        strategy::set_member(
+            new,
+            "status",
+            "devices",
+            Some(devices).filter(|devices| !devices.is_empty()).map(Value::from),
+        );
     }
 }
 
 /// `pending`, `allocated,reserved`, `deleted,allocated`.
 fn state(object: &Value) -> String {
-    let deleted = meta::is_being_deleted(object);
+    let is_deleted = meta::is_being_deleted(object);
     let is_allocated = meta::at(object, &["status", "allocation"]).is_some();
     let states = [
-        (deleted, "deleted"),
-        (!deleted && !is_allocated, "pending"),
+        (is_deleted, "deleted"),
+        (!is_deleted && !is_allocated, "pending"),
         (is_allocated, "allocated"),
         (is_allocated && !meta::list_at(object, &["status", "reservedFor"]).is_empty(), "reserved"),
     ];

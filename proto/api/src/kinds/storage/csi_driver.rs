@@ -35,7 +35,7 @@ impl Rules for CSIDriver {
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let attach_required = meta::at(object, &["spec", "attachRequired"]) != Some(&Value::Bool(false));
+        let is_attach_required = meta::at(object, &["spec", "attachRequired"]) != Some(&Value::Bool(false));
         let audiences: Value = match meta::list_at(object, &["spec", "tokenRequests"]) {
             [] => UNSET.into(),
             requests => {
@@ -49,7 +49,7 @@ impl Rules for CSIDriver {
         };
 
         vec![
-            attach_required.into(),
+            is_attach_required.into(),
             meta::bool_at(object, &["spec", "podInfoOnMount"]).into(),
             meta::bool_at(object, &["spec", "storageCapacity"]).into(),
             audiences,

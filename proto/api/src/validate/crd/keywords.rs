@@ -21,8 +21,9 @@ pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Whether a keyword has a value other than its zero value.
 pub(super) fn is_set(schema: &Value, key: &str) -> bool {
-    let is_empty =
-        |value: &Value| value.as_object().is_some_and(|m| m.is_empty()) || value.as_array().is_some_and(Vec::is_empty);
+    let is_empty = |value: &Value| {
+        value.as_object().is_some_and(|members| members.is_empty()) || value.as_array().is_some_and(Vec::is_empty)
+    };
     let has_no_zero =
         matches!(key, "default" | "items" | "not" | "additionalProperties" | "additionalItems" | LIST_TYPE | MAP_TYPE);
     some(schema, key).is_some_and(|value| has_no_zero || *value != false && *value != "" && !is_empty(value))
@@ -36,7 +37,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize
         return false;
     }
 
-    let mut is_readable = supported(errs, schema, path);
+    let mut is_readable = check_supported(errs, schema, path);
     if !text(schema, "type").is_empty() {
         one_of(errs, schema, "type", path, &TYPES);
     }
@@ -69,7 +70,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize
 }
 
 /// Reports JSON Schema features that CRDs do not support. Returns true if there are none.
-fn supported(errs: &mut Errors, schema: &Value, path: &Path) -> bool {
+fn check_supported(errs: &mut Errors, schema: &Value, path: &Path) -> bool {
     let before = errs.len();
     for key in ["id", "$ref", "definitions", "dependencies", "patternProperties", "additionalItems"] {
         if is_set(schema, key) {
@@ -182,7 +183,7 @@ fn map_keys(errs: &mut Errors, schema: &Value, path: &Path) {
 pub(super) fn root_with_status(errs: &mut Errors, schema: &Value, path: &Path) {
     const ALLOWED: &str = "description type format title maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern maxItems \
         minItems uniqueItems multipleOf required items properties externalDocs example x-kubernetes-preserve-unknown-fields x-kubernetes-validations";
-    let mut keys = schema.as_object().into_iter().flat_map(|all| all.keys());
+    let mut keys = schema.as_object().into_iter().flat_map(|keywords| keywords.keys());
     if let Some(key) = keys.find(|key| is_set(schema, key) && !ALLOWED.split(' ').any(|allowed| allowed == *key)) {
         let detail = format!("{key} is not allowed at the root of the schema if the status subresource is enabled");
         errs.push(FieldError::invalid_without_value(path, detail));

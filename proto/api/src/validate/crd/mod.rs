@@ -87,11 +87,11 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
         errs.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
     }
 
-    let names: HashSet<&str> = versions.iter().map(|v| text(v, "name")).collect();
+    let names: HashSet<&str> = versions.iter().map(|version| text(version, "name")).collect();
     if names.len() < versions.len() {
         errs.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
     }
-    if versions.iter().filter(|v| flag(v, "storage")).count() != 1 {
+    if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
         let detail = "must have exactly one version marked as storage version";
         errs.push(FieldError::invalid_without_value(path.child("versions"), detail));
     }
@@ -178,7 +178,7 @@ fn version(errs: &mut Errors, version: &Value, path: &Path) {
 /// Validates a field path that must start with one of `roots`.
 fn field_path(errs: &mut Errors, object: &Value, key: &str, roots: &[&str], at: &Path) {
     let path = text(object, key);
-    let fields = JsonPath::parse(path).ok().and_then(|p| p.fields().map(|f| f.join(".")));
+    let fields = JsonPath::parse(path).ok().and_then(|parsed| parsed.fields().map(|fields| fields.join(".")));
     let problem = match fields {
         _ if path.contains('[') => "should not contain \"[]\" or array index notation".to_string(),
         None => "should be a json path under the object, such as .spec.replicas".to_string(),
@@ -251,7 +251,7 @@ fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path:
         let found = names
             .iter()
             .try_fold(schema.unwrap_or(&Value::Null), |schema, name| meta::at(schema, &["properties", name]));
-        let is_scalar = |s: &Value| matches!(text(s, "type"), "string" | "integer" | "boolean");
+        let is_scalar = |schema: &Value| matches!(text(schema, "type"), "string" | "integer" | "boolean");
         if names.is_empty() || !found.is_some_and(is_scalar) {
             let detail = "is an invalid path: must be a string, boolean or integer field in the schema";
             errs.push(FieldError::invalid(at, json_path, detail));
@@ -350,7 +350,7 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
 
     let versions = meta::list_at(object, &["spec", "versions"]);
     for (i, stored) in stored.iter().enumerate() {
-        if !versions.iter().any(|v| v.get("name") == Some(stored)) {
+        if !versions.iter().any(|version| version.get("name") == Some(stored)) {
             errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
@@ -369,9 +369,10 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
 /// Group and plural are immutable. Scope and kind become immutable once the CRD is established.
 pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value) {
     let conditions = meta::list_at(old, &["status", "conditions"]);
-    let established =
-        conditions.iter().any(|c| text(c, "type") == CONDITION_ESTABLISHED && text(c, "status") == "True");
-    let fixed: &[&[&str]] = match established {
+    let is_established = conditions
+        .iter()
+        .any(|condition| text(condition, "type") == CONDITION_ESTABLISHED && text(condition, "status") == "True");
+    let fixed: &[&[&str]] = match is_established {
         true => &[&["spec", "scope"], &["spec", "names", "kind"], &["spec", "group"], &["spec", "names", "plural"]],
         false => &[&["spec", "group"], &["spec", "names", "plural"]],
     };

@@ -36,7 +36,9 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
     } else if is_readable {
         let before = errs.len();
         structure(errs, schema, Level::Root, path);
-        compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, schema, path));
+        for (inner, at) in compositions(schema, path) {
+            check_declared(errs, inner, &at, schema, path);
+        }
         if errs.len() == before {
             defaults(errs, schema, path);
         }
@@ -133,7 +135,7 @@ fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool
         skiff_types::meta::equal_except(branch, &json!({"type": kind}), &["example", "externalDocs"])
     };
     let are_types =
-        |all: &[Value]| matches!(all, [first, second] if is_type(first, "integer") && is_type(second, "string"));
+        |types: &[Value]| matches!(types, [first, second] if is_type(first, "integer") && is_type(second, "string"));
     let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
         .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
 
@@ -182,8 +184,10 @@ fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool)
 }
 
 /// Every field in a root composition must also be declared in `outer`. Upstream checks no other compositions.
-fn declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
-    compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, outer, outer_path));
+fn check_declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
+    for (inner, at) in compositions(schema, path) {
+        check_declared(errs, inner, &at, outer, outer_path);
+    }
     let properties = entries(schema, "properties").map(|(name, inner)| {
         let found = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
         (inner, path.child("properties").key(name), found, outer_path.child("properties").key(name))
@@ -192,7 +196,7 @@ fn declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer
         .map(|inner| (inner, path.child("items"), some(outer, "items"), outer_path.child("items")));
     for (inner, at, found, found_path) in properties.chain(items) {
         match found {
-            Some(found) => declared(errs, inner, &at, found, &found_path),
+            Some(found) => check_declared(errs, inner, &at, found, &found_path),
             None => {
                 errs.push(FieldError::required(found_path, format!("because it is defined in {}", String::from(at))))
             }

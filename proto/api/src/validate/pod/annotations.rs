@@ -39,7 +39,7 @@ pub(super) fn values(errs: &mut Errors, pod: &Value, path: &Path) {
             invalid("must be a 32bit integer");
         } else if key == TOLERATIONS && !value.is_empty() {
             match skiff_json::from_str::<Vec<Value>>(value) {
-                Ok(all) => scheduling::tolerations(errs, &all, &path.child(key)),
+                Ok(tolerations) => scheduling::tolerations(errs, &tolerations, &path.child(key)),
                 Err(error) => errs.push(FieldError::invalid(path, key, error.to_string())),
             }
         } else if key == SECCOMP_POD || key.starts_with(SECCOMP_PREFIX) {
@@ -67,14 +67,15 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
     }
 
     let spec = field(pod, "spec");
-    let mut compare = |annotated: Option<Option<Value>>, given: Option<&Value>, at: &Path, key: &str| {
-        let (Some(annotated), Some(given)) = (annotated, given) else { return };
-        if !matches!(text(given, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
+    let mut compare = |annotated: Option<Option<Value>>, field_profile: Option<&Value>, at: &Path, key: &str| {
+        let (Some(annotated), Some(field_profile)) = (annotated, field_profile) else { return };
+        if !matches!(text(field_profile, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
             return;
         }
         let annotated = annotated.unwrap_or_default();
-        let parts: &[&str] = if text(given, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
-        if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(given, part)) {
+        let parts: &[&str] =
+            if text(field_profile, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
+        if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(field_profile, part)) {
             let at = at.child("securityContext").child(key).child(part);
             errs.push(FieldError::forbidden(at, "must match the profile in the annotation"));
         }
@@ -93,8 +94,9 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
             &at,
             "seccompProfile",
         );
-        let given = profile(container, "appArmorProfile").or(profile(spec, "appArmorProfile")).filter(|_| !is_windows);
-        compare(annotation(APP_ARMOR_PREFIX).map(profile_of_annotation), given, &at, "appArmorProfile");
+        let field_profile =
+            profile(container, "appArmorProfile").or(profile(spec, "appArmorProfile")).filter(|_| !is_windows);
+        compare(annotation(APP_ARMOR_PREFIX).map(profile_of_annotation), field_profile, &at, "appArmorProfile");
     }
 }
 
@@ -103,7 +105,7 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
 pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let mut changed = |from: &Value, to: &Value, is_removal: bool| {
         for (key, value) in annotations(from) {
-            let what = match key {
+            let subject = match key {
                 MIRROR => "mirror pod annotation",
                 key if key.starts_with(APP_ARMOR_PREFIX) => "AppArmor annotations",
                 _ => continue,
@@ -113,7 +115,7 @@ pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
                 None => "add",
                 Some(_) => continue,
             };
-            let detail = format!("may not {verb} {what}");
+            let detail = format!("may not {verb} {subject}");
             errs.push(FieldError::forbidden(Path::new("metadata.annotations").key(key), detail));
         }
     };

@@ -11,13 +11,13 @@ use skiff_types::meta::names;
 use std::collections::HashSet;
 
 pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
-    let all = list(context.spec, "containers");
-    if all.is_empty() {
+    let containers = list(context.spec, "containers");
+    if containers.is_empty() {
         errs.push(FieldError::required(path, ""));
         return;
     }
     let mut seen = HashSet::new();
-    for (i, container) in all.iter().enumerate() {
+    for (i, container) in containers.iter().enumerate() {
         let at = path.index(i);
         common(errs, container, context, &at);
         unique_name(errs, container, &mut seen, &at);
@@ -25,7 +25,7 @@ pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
         probes::all(errs, container, context, &at);
         restart::policy(errs, container, &at);
     }
-    host_port_conflicts(errs, all, path);
+    host_port_conflicts(errs, containers, path);
 }
 
 fn unique_name<'a>(errs: &mut Errors, container: &'a Value, seen: &mut HashSet<&'a str>, at: &Path) {
@@ -37,9 +37,9 @@ fn unique_name<'a>(errs: &mut Errors, container: &'a Value, seen: &mut HashSet<&
 
 pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &Path) {
     let path = spec_path.child("initContainers");
-    let all = list(context.spec, "initContainers");
+    let containers = list(context.spec, "initContainers");
     let mut seen = texts(list(context.spec, "containers"), "name");
-    for (i, container) in all.iter().enumerate() {
+    for (i, container) in containers.iter().enumerate() {
         let at = path.index(i);
         common(errs, container, context, &at);
 
@@ -87,7 +87,7 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_pa
 
     let path = spec_path.child("ephemeralContainers");
     let others = list(context.spec, "containers").iter().chain(list(context.spec, "initContainers"));
-    let targets: HashSet<&str> = others.map(|c| text(c, "name")).collect();
+    let targets: HashSet<&str> = others.map(|container| text(container, "name")).collect();
     let mut seen = targets.clone();
     for (i, container) in list(context.spec, "ephemeralContainers").iter().enumerate() {
         let at = path.index(i);
@@ -105,13 +105,13 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_pa
             }
         }
         let resources = some(container, "resources");
-        if resources.is_some_and(|r| r.as_object().is_some_and(|m| !m.is_empty())) {
+        if resources.is_some_and(|resources| resources.as_object().is_some_and(|members| !members.is_empty())) {
             errs.push(FieldError::forbidden(at.child("resources"), "cannot be set for an Ephemeral Container"));
         }
-        for (j, mount) in list(container, "volumeMounts").iter().enumerate() {
+        for (mount_index, mount) in list(container, "volumeMounts").iter().enumerate() {
             for field in ["subPath", "subPathExpr"] {
                 if !text(mount, field).is_empty() {
-                    let at = at.child("volumeMounts").index(j).child(field);
+                    let at = at.child("volumeMounts").index(mount_index).child(field);
                     errs.push(FieldError::forbidden(at, "cannot be set for an Ephemeral Container"));
                 }
             }
@@ -162,7 +162,7 @@ fn ports(errs: &mut Errors, container: &Value, path: &Path) {
             0 => errs.push(FieldError::required(at.child("containerPort"), "")),
             number => invalid_all(errs, &at.child("containerPort"), number, names::port_number(number)),
         }
-        if let Some(number) = int(port, "hostPort").filter(|n| *n != 0) {
+        if let Some(number) = int(port, "hostPort").filter(|number| *number != 0) {
             invalid_all(errs, &at.child("hostPort"), number, names::port_number(number));
         }
         required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
@@ -172,14 +172,14 @@ fn ports(errs: &mut Errors, container: &Value, path: &Path) {
 fn host_port_conflicts(errs: &mut Errors, containers: &[Value], path: &Path) {
     let mut seen = HashSet::new();
     for (i, container) in containers.iter().enumerate() {
-        for (j, port) in list(container, "ports").iter().enumerate() {
-            let Some(number) = int(port, "hostPort").filter(|n| *n != 0) else { continue };
-            let what = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
-            if seen.contains(&what) {
-                let at = path.index(i).child("ports").index(j).child("hostPort");
-                errs.push(FieldError::duplicate(at, what));
+        for (port_index, port) in list(container, "ports").iter().enumerate() {
+            let Some(number) = int(port, "hostPort").filter(|number| *number != 0) else { continue };
+            let host_port = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
+            if seen.contains(&host_port) {
+                let at = path.index(i).child("ports").index(port_index).child("hostPort");
+                errs.push(FieldError::duplicate(at, host_port));
             } else {
-                seen.insert(what);
+                seen.insert(host_port);
             }
         }
     }
@@ -229,8 +229,8 @@ fn mounts(errs: &mut Errors, container: &Value, context: &Context, path: &Path) 
 
 fn propagation(errs: &mut Errors, mount: &Value, container: &Value, path: &Path) {
     one_of_if_set(errs, mount, "mountPropagation", path, &["Bidirectional", "HostToContainer", "None"]);
-    let privileged = some(container, "securityContext").is_some_and(|s| flag(s, "privileged"));
-    if text(mount, "mountPropagation") == "Bidirectional" && !privileged {
+    let is_privileged = some(container, "securityContext").is_some_and(|context| flag(context, "privileged"));
+    if text(mount, "mountPropagation") == "Bidirectional" && !is_privileged {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
         errs.push(FieldError::forbidden(path.child("mountPropagation"), detail));
     }
@@ -244,7 +244,7 @@ fn recursive_read_only(errs: &mut Errors, mount: &Value, path: &Path) {
             if !flag(mount, "readOnly") {
                 errs.push(FieldError::forbidden(&at, "may only be specified when readOnly is true"));
             }
-            if some(mount, "mountPropagation").is_some_and(|p| p != "None") {
+            if some(mount, "mountPropagation").is_some_and(|propagation| propagation != "None") {
                 let detail = "may only be specified when mountPropagation is None or not specified";
                 errs.push(FieldError::forbidden(&at, detail));
             }
@@ -278,7 +278,7 @@ fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path)
         if seen_paths.contains(&target) {
             errs.push(FieldError::invalid(at.child("devicePath"), target, "must be unique"));
         }
-        if target.split('/').any(|p| p == "..") {
+        if target.split('/').any(|segment| segment == "..") {
             errs.push(FieldError::invalid(at.child("devicePath"), target, "can not contain backsteps ('..')"));
         } else {
             seen_paths.insert(target);

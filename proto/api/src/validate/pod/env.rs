@@ -105,7 +105,7 @@ pub(crate) fn object_field(errs: &mut Errors, field: &Value, allowed: &[&str], p
     let at = path.child("fieldPath");
     let version = text(field, "apiVersion");
     let name = text(field, "fieldPath");
-    let subscripted = name.strip_suffix("']").and_then(|n| n.split_once("['"));
+    let subscripted = name.strip_suffix("']").and_then(|rest| rest.split_once("['"));
     if version != "v1" {
         let detail = format!("error converting fieldPath: unsupported pod version: {version}");
         errs.push(FieldError::invalid(at, name, detail));
@@ -139,15 +139,20 @@ pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: 
         errs.push(FieldError::required(path.child("containerName"), ""));
     } else if resource.is_empty() {
         errs.push(FieldError::required(path.child("resource"), ""));
-    } else if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|p| resource.starts_with(p)) {
+    } else if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) {
         errs.push(FieldError::not_supported(path.child("resource"), resource, &RESOURCE_FIELDS));
     }
 
-    let Some(divisor) = some(field, "divisor").and_then(Quantity::from_value).filter(|q| !q.is_zero()) else { return };
+    let Some(divisor) = some(field, "divisor").and_then(Quantity::from_value).filter(|quantity| !quantity.is_zero())
+    else {
+        return;
+    };
     let shown = divisor.to_string();
     let (allowed, supported): (&[&str], &str) = match resource {
         "limits.cpu" | "requests.cpu" => (&["1m", "1"], "1m and 1 are supported with the cpu resource"),
-        _ if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|p| resource.starts_with(p)) => return,
+        _ if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) => {
+            return;
+        }
         _ => (
             &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"],
             "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the memory resource",

@@ -61,9 +61,9 @@ pub(crate) fn common_rules(errs: &mut Errors, pod: &Value) {
     }
     if text(spec, "serviceAccountName").is_empty() {
         for (i, volume) in list(spec, "volumes").iter().enumerate() {
-            for (j, source) in meta::list_at(volume, &["projected", "sources"]).iter().enumerate() {
+            for (source_index, source) in meta::list_at(volume, &["projected", "sources"]).iter().enumerate() {
                 if some(source, "serviceAccountToken").is_some() {
-                    let at = path.child("volumes").index(i).child("projected").child("sources").index(j);
+                    let at = path.child("volumes").index(i).child("projected").child("sources").index(source_index);
                     let detail = "must not be specified when serviceAccountName is not set";
                     errs.push(FieldError::forbidden(at.child("serviceAccountToken"), detail));
                 }
@@ -190,7 +190,9 @@ fn names_of(errs: &mut Errors, spec: &Value, path: &Path) {
     };
     check(errs, "serviceAccountName", names::dns1123_subdomain);
     check(errs, "nodeName", names::dns1123_subdomain);
-    if let Some(seconds) = int(spec, "activeDeadlineSeconds").filter(|s| !(1..=i64::from(i32::MAX)).contains(s)) {
+    if let Some(seconds) =
+        int(spec, "activeDeadlineSeconds").filter(|seconds| !(1..=i64::from(i32::MAX)).contains(seconds))
+    {
         let detail = "must be between 1 and 2147483647, inclusive";
         errs.push(FieldError::invalid(path.child("activeDeadlineSeconds"), seconds, detail));
     }

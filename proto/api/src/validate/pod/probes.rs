@@ -21,7 +21,7 @@ pub(crate) fn all(errs: &mut Errors, container: &Value, context: &Context, at: &
         }
 
         let grace = int(probe, "terminationGracePeriodSeconds");
-        if let Some(seconds) = grace.filter(|s| *s <= 0) {
+        if let Some(seconds) = grace.filter(|seconds| *seconds <= 0) {
             let at = path.child("terminationGracePeriodSeconds");
             errs.push(FieldError::invalid(at, seconds, "must be greater than 0"));
         }
@@ -30,7 +30,7 @@ pub(crate) fn all(errs: &mut Errors, container: &Value, context: &Context, at: &
                 let at = path.child("terminationGracePeriodSeconds");
                 errs.push(FieldError::invalid(at, seconds, "must not be set for readinessProbes"));
             }
-        } else if let Some(successes) = int(probe, "successThreshold").filter(|n| *n != 1) {
+        } else if let Some(successes) = int(probe, "successThreshold").filter(|successes| *successes != 1) {
             errs.push(FieldError::invalid(path.child("successThreshold"), successes, "must be 1"));
         }
     }
@@ -64,7 +64,7 @@ fn is_linux_signal(signal: &str) -> bool {
     const NAMES: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS TERM \
         TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN RTMAX";
     let Some(name) = signal.strip_prefix("SIG") else { return false };
-    let is_real_time = |prefix: &str, last: u8| (1..=last).any(|n| name == format!("{prefix}{n}"));
+    let is_real_time = |prefix: &str, last: u8| (1..=last).any(|offset| name == format!("{prefix}{offset}"));
     NAMES.split(' ').any(|known| known == name) || is_real_time("RTMIN+", 15) || is_real_time("RTMAX-", 14)
 }
 

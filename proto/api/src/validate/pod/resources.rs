@@ -46,10 +46,10 @@ pub(crate) fn can_overcommit(name: &str) -> bool {
     is_native(name) && !name.starts_with(HUGE_PAGES)
 }
 
-fn sorted(map: Option<&Value>) -> Vec<(&String, &Value)> {
-    let mut all: Vec<_> = map.and_then(Value::as_object).into_iter().flat_map(Map::iter).collect();
-    all.sort_by_key(|(name, _)| *name);
-    all
+fn sorted_entries(map: Option<&Value>) -> Vec<(&String, &Value)> {
+    let mut sorted: Vec<_> = map.and_then(Value::as_object).into_iter().flat_map(Map::iter).collect();
+    sorted.sort_by_key(|(name, _)| *name);
+    sorted
 }
 
 /// The overhead of a pod, which upstream validates as the limits of a container.
@@ -100,7 +100,7 @@ fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resourc
     let mut has_cpu_or_memory = false;
     let mut has_huge_pages = false;
 
-    for (name, value) in sorted(limits) {
+    for (name, value) in sorted_entries(limits) {
         let at = limits_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
@@ -108,7 +108,7 @@ fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resourc
         has_cpu_or_memory |= matches!(name.as_str(), "cpu" | "memory");
         has_huge_pages |= name.starts_with(HUGE_PAGES);
     }
-    for (name, value) in sorted(requests) {
+    for (name, value) in sorted_entries(requests) {
         let at = requests_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
@@ -132,7 +132,7 @@ fn within_limit(
     limits_path: &Path,
 ) {
     let Some(request) = Quantity::from_value(value) else { return };
-    let Some(limit) = limits.and_then(|l| l.get(name)).and_then(Quantity::from_value) else {
+    let Some(limit) = limits.and_then(|limits| limits.get(name)).and_then(Quantity::from_value) else {
         if !can_overcommit(name) {
             errs.push(FieldError::required(limits_path, "Limit must be set for non overcommitable resources"));
         }
@@ -169,19 +169,20 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
     for kind in ["requests", "limits"] {
         let totals = container_totals(spec.as_object(), kind);
         for (name, total) in totals.iter().filter(|(name, _)| kind == "requests" || name.starts_with(HUGE_PAGES)) {
-            if let Some(own) = quantity(field(resources, kind), name).filter(|own| own < total) {
+            if let Some(pod_amount) = quantity(field(resources, kind), name).filter(|pod_amount| pod_amount < total) {
                 let detail = format!("must be greater than or equal to aggregate container {kind} of {total}");
-                errs.push(FieldError::invalid(path.child(kind).key(name), own.to_string(), detail));
+                errs.push(FieldError::invalid(path.child(kind).key(name), pod_amount.to_string(), detail));
             }
         }
     }
 
     for (container, at) in indexed(spec, "containers", &path) {
         for (name, limit) in entries(field(container, "resources"), "limits") {
-            if let (Some(limit), Some(own)) = (Quantity::from_value(limit), quantity(field(resources, "limits"), name))
-                && limit > own
+            if let (Some(limit), Some(pod_limit)) =
+                (Quantity::from_value(limit), quantity(field(resources, "limits"), name))
+                && limit > pod_limit
             {
-                let detail = format!("must be less than or equal to pod limits of {own}");
+                let detail = format!("must be less than or equal to pod limits of {pod_limit}");
                 errs.push(FieldError::invalid(at.key(name).child("limits"), limit.to_string(), detail));
             }
         }

@@ -93,8 +93,8 @@ fn match_label_keys(errs: &mut Errors, term: &Value, at: &Path) {
     }
 }
 
-pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
-    for (i, toleration) in all.iter().enumerate() {
+pub(crate) fn tolerations(errs: &mut Errors, tolerations: &[Value], path: &Path) {
+    for (i, toleration) in tolerations.iter().enumerate() {
         let at = path.index(i);
         let key = text(toleration, "key");
         let operator = text(toleration, "operator");
@@ -146,10 +146,10 @@ pub(crate) fn gates(errs: &mut Errors, spec: &Value, path: &Path) {
 }
 
 pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
-    let all = list(spec, "topologySpreadConstraints");
+    let constraints = list(spec, "topologySpreadConstraints");
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
-    let last: HashMap<_, usize> = all.iter().map(pair).zip(0..).collect();
-    for (i, constraint) in all.iter().enumerate() {
+    let last: HashMap<_, usize> = constraints.iter().map(pair).zip(0..).collect();
+    for (i, constraint) in constraints.iter().enumerate() {
         let at = path.index(i);
         let skew = int(constraint, "maxSkew").unwrap_or(0);
         if skew <= 0 {
@@ -215,14 +215,14 @@ pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         let detail = "must not have more than 32 search paths";
         errs.push(FieldError::invalid(path.child("searches"), Value::Array(searches.to_vec()), detail));
     }
-    let length: usize = searches.iter().filter_map(Value::as_str).map(|s| s.len() + 1).sum();
+    let length: usize = searches.iter().filter_map(Value::as_str).map(|search| search.len() + 1).sum();
     if length > 2049 {
         let detail = "must not have more than 2048 characters (including spaces) in the search list";
         errs.push(FieldError::invalid(path.child("searches"), Value::Array(searches.to_vec()), detail));
     }
     for (i, search) in searches.iter().enumerate() {
         let search = search.as_str().unwrap_or_default();
-        let bare = search.strip_suffix('.').filter(|s| !s.is_empty()).unwrap_or(search);
+        let bare = search.strip_suffix('.').filter(|search| !search.is_empty()).unwrap_or(search);
         if search != "." {
             invalid_all(errs, &path.child("searches").index(i), search, names::dns1123_subdomain_with_underscore(bare));
         }

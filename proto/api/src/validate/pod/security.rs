@@ -45,12 +45,12 @@ pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
 
 fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, container) in list(spec, "containers").iter().enumerate() {
-        for (j, port) in list(container, "ports").iter().enumerate() {
+        for (port_index, port) in list(container, "ports").iter().enumerate() {
             let inside = int(port, "containerPort").unwrap_or(0);
             let outside = int(port, "hostPort").unwrap_or(0);
             // `hostPort` may be unset in a template. In a pod it has been defaulted.
             if outside != 0 && inside != outside {
-                let at = spec_path.child("containers").index(i).child("ports").index(j).child("hostPort");
+                let at = spec_path.child("containers").index(i).child("ports").index(port_index).child("hostPort");
                 errs.push(FieldError::invalid(at, outside, "must match `containerPort` when `hostNetwork` is true"));
             }
         }
@@ -88,9 +88,13 @@ fn host_namespace(name: &str) -> Option<&'static str> {
 }
 
 fn is_sysctl(name: &str) -> bool {
-    let alnum = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let segment = |s: &str| match (s.bytes().next(), s.bytes().last()) {
-        (Some(a), Some(b)) => alnum(a) && alnum(b) && s.bytes().all(|c| alnum(c) || c == b'-' || c == b'_'),
+    let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let segment = |segment: &str| match (segment.bytes().next(), segment.bytes().last()) {
+        (Some(first), Some(last)) => {
+            is_alphanumeric(first)
+                && is_alphanumeric(last)
+                && segment.bytes().all(|byte| is_alphanumeric(byte) || byte == b'-' || byte == b'_')
+        }
         _ => false,
     };
     name.len() <= 253 && name.split(['.', '/']).all(segment)
@@ -183,8 +187,8 @@ pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path:
             let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
             errs.push(FieldError::invalid(path, internal_form(context), detail));
         }
-        let added = some(context, "capabilities").map(|c| list(c, "add")).unwrap_or_default();
-        if added.iter().any(|c| c == "CAP_SYS_ADMIN") {
+        let added = some(context, "capabilities").map(|capabilities| list(capabilities, "add")).unwrap_or_default();
+        if added.iter().any(|capability| capability == "CAP_SYS_ADMIN") {
             let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
             errs.push(FieldError::invalid(path, internal_form(context), detail));
         }
@@ -195,8 +199,10 @@ pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path:
 /// Formats a container's security context for error messages, with upstream's internal field names.
 fn internal_form(context: &Value) -> Value {
     let mut out = Map::new();
-    let capabilities = some(context, "capabilities")
-        .map_or(Value::Null, |c| json!({"Add": shown(c, "add"), "Drop": shown(c, "drop")}));
+    let capabilities = some(context, "capabilities").map_or(
+        Value::Null,
+        |capabilities| json!({"Add": shown(capabilities, "add"), "Drop": shown(capabilities, "drop")}),
+    );
     out.insert("Capabilities".into(), capabilities);
     for (name, key) in [
         ("Privileged", "privileged"),
@@ -247,14 +253,15 @@ const LINUX_ONLY_CONTAINER: [&str; 10] = [
 
 /// Rejects fields that only the other operating system supports.
 pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
-    let contexts = all_containers(spec, path).map(|(c, at)| (at.child("securityContext"), c.get("securityContext")));
+    let contexts = all_containers(spec, path)
+        .map(|(container, at)| (at.child("securityContext"), container.get("securityContext")));
     let pod_path = path.child("securityContext");
     let pod = some(spec, "securityContext");
 
     if name == "linux" {
-        let all = std::iter::once((pod_path, pod)).chain(contexts);
-        for (at, context) in all {
-            if context.is_some_and(|c| some(c, "windowsOptions").is_some()) {
+        let all_contexts = std::iter::once((pod_path, pod)).chain(contexts);
+        for (at, context) in all_contexts {
+            if context.is_some_and(|context| some(context, "windowsOptions").is_some()) {
                 let detail = "windows options cannot be set for a linux pod";
                 errs.push(FieldError::forbidden(at.child("windowsOptions"), detail));
             }
@@ -286,7 +293,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
         errs.push(FieldError::forbidden(path.child(key), detail));
     }
     for key in POD {
-        if pod.is_some_and(|p| some(p, key).is_some()) {
+        if pod.is_some_and(|pod| some(pod, key).is_some()) {
             errs.push(FieldError::forbidden(pod_path.child(key), detail));
         }
     }
@@ -296,7 +303,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
 
     for (at, context) in contexts {
         for key in LINUX_ONLY_CONTAINER {
-            if context.is_some_and(|c| some(c, key).is_some()) {
+            if context.is_some_and(|context| some(context, key).is_some()) {
                 errs.push(FieldError::forbidden(at.child(key), detail));
             }
         }

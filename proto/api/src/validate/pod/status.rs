@@ -47,7 +47,8 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
         ("initContainers", "initContainerStatuses"),
         ("ephemeralContainers", "ephemeralContainerStatuses"),
     ] {
-        let containers: HashMap<_, _> = list(spec, specs).iter().map(|c| (text(c, "name"), c)).collect();
+        let containers: HashMap<_, _> =
+            list(spec, specs).iter().map(|container| (text(container, "name"), container)).collect();
         for (status, at) in indexed(status, statuses, &path) {
             user(errs, field(field(status, "user"), "linux"), &at);
             if specs != "ephemeralContainers" {
@@ -61,17 +62,17 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
 }
 
 /// At most one address of each family.
-fn addresses(errs: &mut Errors, all: &[Value], path: &Path) {
-    for (i, ip) in all.iter().map(|entry| text(entry, "ip")).enumerate() {
+fn addresses(errs: &mut Errors, entries: &[Value], path: &Path) {
+    for (i, ip) in entries.iter().map(|entry| text(entry, "ip")).enumerate() {
         invalid_all(errs, &path.index(i), ip, names::ip(ip));
     }
-    let families: HashSet<bool> = all
+    let families: HashSet<bool> = entries
         .iter()
         .filter_map(|entry| text(entry, "ip").parse().ok())
         .map(|ip: std::net::IpAddr| ip.is_ipv6())
         .collect();
-    if all.len() > families.len().max(1) {
-        errs.push(FieldError::invalid(path, all, "may specify no more than one IP for each IP family"));
+    if entries.len() > families.len().max(1) {
+        errs.push(FieldError::invalid(path, entries, "may specify no more than one IP for each IP family"));
     }
 }
 
@@ -164,10 +165,15 @@ fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
         for (i, old_status) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
             let name = text(old_status, "name");
-            let Some(terminated) = old_status.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
+            let Some(terminated) = old_status.pointer("/state/terminated").filter(|terminated| !terminated.is_null())
+            else {
+                continue;
+            };
 
-            let own = meta::list_at(old, &["spec", specs]).iter().find(|c| text(c, "name") == name);
-            let own_policy = own.map(|c| text(c, "restartPolicy")).filter(|p| !p.is_empty());
+            let container_spec =
+                meta::list_at(old, &["spec", specs]).iter().find(|container| text(container, "name") == name);
+            let own_policy =
+                container_spec.map(|container| text(container, "restartPolicy")).filter(|policy| !policy.is_empty());
             let policy = own_policy.unwrap_or(policy);
             let code = int(terminated, "exitCode").unwrap_or(0);
             let may_restart = policy == "Always" || (code != 0 && policy == "OnFailure");
@@ -175,8 +181,9 @@ fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
                 continue;
             }
 
-            let new_status = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);
-            if new_status.is_some_and(|n| n.pointer("/state/terminated").is_none_or(Value::is_null)) {
+            let new_status =
+                meta::list_at(new, &["status", statuses]).iter().find(|status| text(status, "name") == name);
+            if new_status.is_some_and(|status| status.pointer("/state/terminated").is_none_or(Value::is_null)) {
                 let at = path.child(statuses).index(i).child("state");
                 errs.push(FieldError::forbidden(at, "may not be transitioned to non-terminated state"));
             }

@@ -13,29 +13,29 @@ const NO_FIELD: &str = "[]";
 
 pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
-    let was = field(old, "spec");
+    let old_spec = field(old, "spec");
     let path = Path::new("spec");
     let is_static = meta::annotation(old, MIRROR).is_some();
-    if is_static || meta::str_at(was, &["os", "name"]) == "windows" {
-        let what = if is_static { "static" } else { "windows" };
-        *errs = vec![FieldError::forbidden(NO_FIELD, format!("{what} pods cannot be resized"))];
+    if is_static || meta::str_at(old_spec, &["os", "name"]) == "windows" {
+        let pod_kind = if is_static { "static" } else { "windows" };
+        *errs = vec![FieldError::forbidden(NO_FIELD, format!("{pod_kind} pods cannot be resized"))];
         return;
     }
 
     if qos_class(old) != qos_class(new) {
         errs.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
     }
-    if some(was, "resources").is_some() && some(spec, "resources").is_none() {
+    if some(old_spec, "resources").is_some() && some(spec, "resources").is_none() {
         errs.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
-    } else if !only_resized(errs, spec, was, &path, "pod-level resource") {
+    } else if !only_resized(errs, spec, old_spec, &path, "pod-level resource") {
         errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
     }
-    if !same_containers(errs, spec, was, &path) {
+    if !same_containers(errs, spec, old_spec, &path) {
         return;
     }
 
     for name in ["initContainers", "containers"] {
-        for ((container, at), before) in indexed(spec, name, &path).zip(list(was, name)) {
+        for ((container, at), before) in indexed(spec, name, &path).zip(list(old_spec, name)) {
             let is_valid = only_resized(errs, container, before, &at, "resource")
                 && some(container, "resizePolicy") == some(before, "resizePolicy");
             match (is_valid, name) {
@@ -48,8 +48,9 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
                     errs.push(FieldError::forbidden(at, detail));
                 }
                 (true, _) => {
-                    let restarts =
-                        list(container, "resizePolicy").iter().any(|p| text(p, "restartPolicy") == "RestartContainer");
+                    let restarts = list(container, "resizePolicy")
+                        .iter()
+                        .any(|policy| text(policy, "restartPolicy") == "RestartContainer");
                     if restarts && container != before && text(container, "restartPolicy") != "Always" {
                         let detail =
                             "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
@@ -61,14 +62,14 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn same_containers(errs: &mut Errors, spec: &Value, was: &Value, path: &Path) -> bool {
+fn same_containers(errs: &mut Errors, spec: &Value, old_spec: &Value, path: &Path) -> bool {
     let count = errs.len();
     for name in ["containers", "initContainers"] {
-        if list(spec, name).len() != list(was, name).len() {
+        if list(spec, name).len() != list(old_spec, name).len() {
             errs.push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
             continue;
         }
-        for ((container, at), before) in indexed(spec, name, path).zip(list(was, name)) {
+        for ((container, at), before) in indexed(spec, name, path).zip(list(old_spec, name)) {
             if text(container, "name") != text(before, "name") {
                 let detail = format!("{name} may not be renamed or reordered on resize");
                 errs.push(FieldError::forbidden(at.child("name"), detail));
@@ -89,8 +90,9 @@ fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subjec
             let detail = format!("{subject} {key} cannot be removed");
             errs.push(FieldError::forbidden(path.child("resources").child(key), detail));
         }
-        let fixed =
-            |of| entries(of, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>();
+        let fixed = |resources| {
+            entries(resources, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>()
+        };
         is_same &= fixed(new) == fixed(old);
     }
     is_same
@@ -101,9 +103,13 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, new: &Value, old: &Value) 
         *errs = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
         return;
     }
-    let all = |pod| meta::list_at(pod, &["spec", "ephemeralContainers"]).iter().map(|c| (text(c, "name"), c));
-    let now: HashMap<&str, &Value> = all(new).collect();
-    for (name, container) in all(old) {
+    let ephemeral_containers = |pod| {
+        meta::list_at(pod, &["spec", "ephemeralContainers"])
+            .iter()
+            .map(|container| (text(container, "name"), container))
+    };
+    let now: HashMap<&str, &Value> = ephemeral_containers(new).collect();
+    for (name, container) in ephemeral_containers(old) {
         let verb = match now.get(name) {
             None => "removed",
             Some(found) if *found != container => "changed",

@@ -55,7 +55,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         keep_images(&mut reverted, name, old_spec);
     }
     let mut mutable_fields = vec!["activeDeadlineSeconds", "tolerations", "schedulingGates"];
-    let was_negative = int(old_spec, "terminationGracePeriodSeconds").is_some_and(|s| s < 0);
+    let was_negative = int(old_spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0);
     if was_negative && int(new_spec, "terminationGracePeriodSeconds") == Some(1) {
         mutable_fields.push("terminationGracePeriodSeconds");
     }
@@ -91,10 +91,10 @@ fn keep_images(spec: &mut Map, name: &str, old: &Value) {
 fn deadline(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let at = path.child("activeDeadlineSeconds");
     match (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds")) {
-        (Some(now), was) => {
+        (Some(now), old_deadline) => {
             if !(0..=i64::from(i32::MAX)).contains(&now) {
                 errs.push(FieldError::invalid(&at, now, "must be between 0 and 2147483647, inclusive"));
-            } else if was.is_some_and(|was| was < now) {
+            } else if old_deadline.is_some_and(|old_deadline| old_deadline < now) {
                 errs.push(FieldError::invalid(&at, now, "must be less than or equal to previous value"));
             }
         }
@@ -106,12 +106,12 @@ fn deadline(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 }
 
 fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let had = texts(list(old, "schedulingGates"), "name");
+    let old_gates = texts(list(old, "schedulingGates"), "name");
     let mut seen = HashSet::new();
     // A name that is repeated is reported at its last index.
     for (i, gate) in list(new, "schedulingGates").iter().enumerate().rev() {
         let name = text(gate, "name");
-        if !had.contains(&name) && seen.insert(name) {
+        if !old_gates.contains(&name) && seen.insert(name) {
             let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errs.push(FieldError::forbidden(path.child("schedulingGates").index(i).child("name"), detail));
         }
@@ -133,7 +133,7 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
     let after = meta::map_at(new, &["nodeSelector"]);
     let before = meta::map_at(old, &["nodeSelector"]);
     for (key, value) in before.into_iter().flatten() {
-        if after.and_then(|n| n.get(key)) != Some(value) {
+        if after.and_then(|after| after.get(key)) != Some(value) {
             let detail = "only additions are allowed to spec.nodeSelector (no mutations or deletions)";
             errs.push(FieldError::invalid(
                 path.child("nodeSelector"),
@@ -158,9 +158,11 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
     }
     for (i, (after, before)) in after.iter().zip(before).enumerate() {
         for list_name in ["matchExpressions", "matchFields"] {
-            let lost =
-                list(before, list_name).iter().enumerate().any(|(j, term)| list(after, list_name).get(j) != Some(term));
-            if lost {
+            let is_lost = list(before, list_name)
+                .iter()
+                .enumerate()
+                .any(|(term_index, term)| list(after, list_name).get(term_index) != Some(term));
+            if is_lost {
                 let detail = "only additions are allowed (no mutations or deletions)";
                 errs.push(FieldError::invalid(at.index(i), after.clone(), detail));
                 break;

@@ -105,7 +105,9 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
             }
             "downwardAPI" => {
                 mode(errs, source, "defaultMode", &at);
-                list(source, "items").iter().for_each(|item| downward_item(errs, item, &at));
+                for item in list(source, "items") {
+                    downward_item(errs, item, &at);
+                }
             }
             "projected" => projected(errs, source, &at),
             "persistentVolumeClaim" => {
@@ -134,14 +136,14 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
 
 fn empty_dir(errs: &mut Errors, source: &Value, at: &Path) {
     let limit = some(source, "sizeLimit").and_then(Quantity::from_value);
-    if limit.is_some_and(|q| q.sign() == Ordering::Less) {
+    if limit.is_some_and(|quantity| quantity.sign() == Ordering::Less) {
         let detail = "SizeLimit field must be a valid resource quantity";
         errs.push(FieldError::forbidden(at.child("sizeLimit"), detail));
     }
 }
 
 fn mode(errs: &mut Errors, source: &Value, key: &str, at: &Path) {
-    if let Some(mode) = int(source, key).filter(|m| !(0..=0o777).contains(m)) {
+    if let Some(mode) = int(source, key).filter(|mode| !(0..=0o777).contains(mode)) {
         let detail = "must be a number between 0 and 0777 (octal), both inclusive";
         errs.push(FieldError::invalid(at.child(key), mode, detail));
     }
@@ -205,7 +207,9 @@ fn projected(errs: &mut Errors, source: &Value, path: &Path) {
                     required(errs, inner, "name", &inner_at);
                     items(errs, inner, &inner_at.child("items"));
                     let source_name = text(inner, "name");
-                    list(inner, "items").iter().for_each(|item| claim(errs, text(item, "path"), source_name));
+                    for item in list(inner, "items") {
+                        claim(errs, text(item, "path"), source_name);
+                    }
                 }
                 "downwardAPI" => {
                     for item in list(inner, "items") {

@@ -30,13 +30,13 @@ fn user_name(name: &str) -> Vec<String> {
         is_netbios || domain.len() <= DOMAIN_BYTES_MAX && names::dns1123_subdomain(&domain.to_lowercase()).is_empty()
     };
 
-    let problem = if name.contains(|c: char| c.is_ascii_control()) {
+    let problem = if name.contains(|character: char| character.is_ascii_control()) {
         "must not contain control characters"
     } else if !domain.is_none_or(is_domain) {
         "the domain must be a NetBIOS or DNS name"
-    } else if user.len() > USER_BYTES_MAX || user.chars().all(|c| c == '.' || c == ' ') {
+    } else if user.len() > USER_BYTES_MAX || user.chars().all(|character| character == '.' || character == ' ') {
         "the user must have 1 to 104 characters, and not only periods or spaces"
-    } else if user.contains(|c| r#""/\:;|=,+*?<>@[]"#.contains(c)) {
+    } else if user.contains(|character| r#""/\:;|=,+*?<>@[]"#.contains(character)) {
         r#"the user must not contain any of "/\:;|=,+*?<>@[]"#
     } else {
         return Vec::new();
@@ -47,19 +47,19 @@ fn user_name(name: &str) -> Vec<String> {
 /// Either all containers are host processes, on the host's network, or none is.
 pub(super) fn host_process(errs: &mut Errors, spec: &Value, path: &Path) {
     const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
-    let of = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
+    let host_process = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
     let mut total = 0;
     let mut on_host = 0;
 
     for (container, at) in all_containers(spec, path) {
-        if let (Some(pod), Some(own)) = (of(spec), of(container))
-            && pod != own
+        if let (Some(pod), Some(container_value)) = (host_process(spec), host_process(container))
+            && pod != container_value
         {
             let detail = "must be the same as the pod's hostProcess";
-            errs.push(FieldError::invalid(at.child(&FIELD.join(".")), own, detail));
+            errs.push(FieldError::invalid(at.child(&FIELD.join(".")), container_value, detail));
         }
         total += 1;
-        on_host += usize::from(of(container).or(of(spec)) == Some(true));
+        on_host += usize::from(host_process(container).or(host_process(spec)) == Some(true));
     }
 
     if on_host > 0 && on_host < total {

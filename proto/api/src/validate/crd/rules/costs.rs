@@ -29,8 +29,8 @@ impl CostTotal {
 
     /// The errors to report if the total exceeds the limit.
     pub fn errors(self, schema: &Path) -> Errors {
-        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        let Some(message) = exceeds(what, self.units, ALL_UNITS_MAX) else { return Vec::new() };
+        let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        let Some(message) = exceeds(subject, self.units, ALL_UNITS_MAX) else { return Vec::new() };
         let part = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let parts = self.most_expensive.into_iter().map(|(_, at)| FieldError::forbidden(at, part));
         parts.chain([FieldError::forbidden(schema, message)]).collect()
@@ -38,7 +38,7 @@ impl CostTotal {
 }
 
 /// The error message if `cost` exceeds `limit`.
-pub(super) fn exceeds(what: &str, cost: u64, limit: u64) -> Option<String> {
+pub(super) fn exceeds(subject: &str, cost: u64, limit: u64) -> Option<String> {
     #[expect(clippy::cast_precision_loss, reason = "the factor is shown with few decimal places")]
     let factor = cost as f64 / limit as f64;
     let factor = match factor {
@@ -48,7 +48,7 @@ pub(super) fn exceeds(what: &str, cost: u64, limit: u64) -> Option<String> {
         factor => format!("{factor:.1}x"),
     };
     let advice = "try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared";
-    Some(format!("{what} exceeds budget by factor of {factor} ({advice})"))
+    Some(format!("{subject} exceeds budget by factor of {factor} ({advice})"))
 }
 
 #[cfg(test)]

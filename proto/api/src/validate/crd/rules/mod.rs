@@ -58,7 +58,7 @@ fn validate_schema(compiler: &BatchCompiler, schema: &Value, path: &Path) -> Err
 fn below(schema: &Value) -> impl Iterator<Item = &Value> {
     let properties = schema.get("properties").and_then(Value::as_object);
     let inner = ["items", "additionalProperties"].iter().filter_map(|key| schema.get(key));
-    properties.into_iter().flat_map(|all| all.values()).chain(inner)
+    properties.into_iter().flat_map(|properties| properties.values()).chain(inner)
 }
 
 fn has_rules(schema: &Value) -> bool {
@@ -67,8 +67,9 @@ fn has_rules(schema: &Value) -> bool {
 
 /// The total size of a schema's rule expressions.
 fn bytes(schema: &Value) -> usize {
-    let own = list(schema, RULES).iter().map(|rule| text(rule, "rule").len() + text(rule, "messageExpression").len());
-    own.sum::<usize>() + below(schema).map(bytes).sum::<usize>()
+    let lengths =
+        list(schema, RULES).iter().map(|rule| text(rule, "rule").len() + text(rule, "messageExpression").len());
+    lengths.sum::<usize>() + below(schema).map(bytes).sum::<usize>()
 }
 
 /// The context of a schema node.
@@ -97,8 +98,8 @@ impl RuleValidator<'_> {
         let rules = list(schema, RULES);
         let before = self.forms.len();
         let is_first = context.declared.is_none() && !rules.is_empty();
-        let own = is_first.then(|| Declared::read(schema, context.is_object)).flatten();
-        let context = NodeContext { declared: context.declared.or(own.as_ref()), ..context };
+        let root_type = is_first.then(|| Declared::read(schema, context.is_object)).flatten();
+        let context = NodeContext { declared: context.declared.or(root_type.as_ref()), ..context };
         self.parts(schema, path, context);
 
         let at = path.child(RULES);
@@ -146,9 +147,9 @@ impl RuleValidator<'_> {
     }
 
     fn rule(&mut self, rule: &Value, at: &Path, declared: &Declared, context: &NodeContext<'_>) {
-        let own = declared.kind();
-        let old = if flag(rule, "optionalOldSelf") { Type::optional(own.clone()) } else { own.clone() };
-        let names: Declarations<'_> = vec![(SELF.into(), own), (OLD.into(), old)];
+        let self_type = declared.kind();
+        let old = if flag(rule, "optionalOldSelf") { Type::optional(self_type.clone()) } else { self_type.clone() };
+        let names: Declarations<'_> = vec![(SELF.into(), self_type), (OLD.into(), old)];
 
         let analyzed = self.compiler.analyze(text(rule, "rule"), &names, declared);
         let error = match &analyzed {
@@ -198,8 +199,8 @@ impl RuleValidator<'_> {
         self.errs.push(FieldError::invalid(at, rule_fields::shown(rule), error));
     }
 
-    fn costs(&mut self, what: &str, at: Path, cost: u64) {
-        self.errs.extend(exceeds(what, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&at, reason)));
+    fn costs(&mut self, subject: &str, at: Path, cost: u64) {
+        self.errs.extend(exceeds(subject, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&at, reason)));
         self.total.add(at, cost);
     }
 }

@@ -68,8 +68,9 @@ fn resolves(path: &str, schema: &Value) -> bool {
     let mut schema = Some(schema);
     while !rest.is_empty() {
         let Some((name, after)) = step(rest) else { return false };
-        let has_properties =
-            |schema: &'_ Value| schema.get("properties").and_then(Value::as_object).is_some_and(|all| !all.is_empty());
+        let has_properties = |schema: &'_ Value| {
+            schema.get("properties").and_then(Value::as_object).is_some_and(|properties| !properties.is_empty())
+        };
         schema = match schema {
             Some(here) if has_properties(here) => match here["properties"].get(&name) {
                 Some(found) => Some(found),
