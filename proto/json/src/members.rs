@@ -84,7 +84,9 @@ impl<V> Members<V> {
         if let Some(index) = &mut self.index {
             index.remove(&key, at);
             if at < self.list.len() {
-                index.table.iter_mut().for_each(|later| *later -= usize::from(*later > at));
+                for later in index.table.iter_mut() {
+                    *later -= usize::from(*later > at);
+                }
             }
         }
         value
@@ -119,7 +121,9 @@ impl<V> Members<V> {
     fn reindex(&mut self) {
         self.index = (self.list.len() > LINEAR_MAX).then(|| {
             let mut index = Box::<Positions>::default();
-            (0..self.list.len()).for_each(|at| index.add(&self.list, at));
+            for at in 0..self.list.len() {
+                index.add(&self.list, at);
+            }
             index
         });
     }

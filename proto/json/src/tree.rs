@@ -90,9 +90,11 @@ impl Map {
     }
 
     pub(crate) fn from_names(members: impl Iterator<Item = Member>) -> Map {
-        let mut all = Members::with_capacity(members.size_hint().0);
-        members.for_each(|(key, value)| drop(all.insert(key, value)));
-        if all.list().is_empty() { Map::new() } else { Map::of(all) }
+        let mut collected = Members::with_capacity(members.size_hint().0);
+        for (key, value) in members {
+            collected.insert(key, value);
+        }
+        if collected.list().is_empty() { Map::new() } else { Map::of(collected) }
     }
 
     fn of(members: Members<Value>) -> Map {
@@ -132,10 +134,10 @@ impl Map {
     /// parses nothing.
     pub fn is_copy_of(&self, other: &Map) -> bool {
         match (&self.0, &other.0) {
-            (Some(ours), Some(theirs)) => {
-                Arc::ptr_eq(ours, theirs) || self.source().is_some_and(|text| Some(text) == other.source())
+            (Some(left), Some(right)) => {
+                Arc::ptr_eq(left, right) || self.source().is_some_and(|text| Some(text) == other.source())
             }
-            (ours, theirs) => ours.is_none() && theirs.is_none(),
+            (left, right) => left.is_none() && right.is_none(),
         }
     }
 
@@ -285,7 +287,9 @@ impl Hash for Map {
 
 impl Extend<(String, Value)> for Map {
     fn extend<I: IntoIterator<Item = (String, Value)>>(&mut self, members: I) {
-        members.into_iter().for_each(|(key, value)| drop(self.insert(key, value)));
+        for (key, value) in members {
+            self.insert(key, value);
+        }
     }
 }
 
@@ -300,8 +304,8 @@ impl IntoIterator for Map {
     type IntoIter = std::iter::Map<std::vec::IntoIter<Member>, fn(Member) -> (String, Value)>;
 
     fn into_iter(mut self) -> Self::IntoIter {
-        let none = Members::with_capacity(0);
-        let members = if self.is_empty() { none } else { std::mem::replace(self.members_mut(), none) };
+        let empty = Members::with_capacity(0);
+        let members = if self.is_empty() { empty } else { std::mem::replace(self.members_mut(), empty) };
         members.into_list().into_iter().map(|(key, value)| (key.into(), value))
     }
 }

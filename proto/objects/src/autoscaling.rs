@@ -17,8 +17,10 @@ pub fn to_v2(object: &mut Value) {
     let target = take(object, "spec", "targetCPUUtilizationPercentage");
     let current = take(object, "status", "currentCPUUtilizationPercentage");
 
-    let mut metrics: Vec<Value> =
-        read(object, METRICS).as_array().map(|l| l.iter().map(|m| source(m, true)).collect()).unwrap_or_default();
+    let mut metrics: Vec<Value> = read(object, METRICS)
+        .as_array()
+        .map(|metrics| metrics.iter().map(|metric| source(metric, true)).collect())
+        .unwrap_or_default();
     if let Some(percent) = target {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
@@ -29,8 +31,10 @@ pub fn to_v2(object: &mut Value) {
     }
     set(object, "spec", "metrics", metrics.into());
 
-    let mut current_metrics: Vec<Value> =
-        read(object, CURRENT).as_array().map(|l| l.iter().map(|m| source(m, false)).collect()).unwrap_or_default();
+    let mut current_metrics: Vec<Value> = read(object, CURRENT)
+        .as_array()
+        .map(|metrics| metrics.iter().map(|metric| source(metric, false)).collect())
+        .unwrap_or_default();
     if let Some(percent) = current {
         current_metrics.insert(
             0,
@@ -67,16 +71,16 @@ pub fn to_v1(object: &mut Value) {
     if let Some(percent) = cpu {
         set(object, "spec", "targetCPUUtilizationPercentage", percent);
     }
-    store_annotation(object, METRICS, others.iter().map(|m| flat(m, true)).collect());
+    store_annotation(object, METRICS, others.iter().map(|metric| flat(metric, true)).collect());
     let seen = list(take(object, "status", "currentMetrics"));
     let (cpu, others) = split_cpu(seen, "current");
     if let Some(percent) = cpu {
         set(object, "status", "currentCPUUtilizationPercentage", percent);
     }
-    store_annotation(object, CURRENT, others.iter().map(|m| flat(m, false)).collect());
+    store_annotation(object, CURRENT, others.iter().map(|metric| flat(metric, false)).collect());
     let conditions = list(take(object, "status", "conditions"));
     store_annotation(object, CONDITIONS, conditions);
-    if let Some(behavior) = take(object, "spec", "behavior").filter(|b| !b.is_null()) {
+    if let Some(behavior) = take(object, "spec", "behavior").filter(|behavior| !behavior.is_null()) {
         meta::set_annotation(object, BEHAVIOR, &behavior.to_string());
     }
 }
@@ -86,8 +90,9 @@ fn split_cpu(metrics: Vec<Value>, part: &str) -> (Option<Value>, Vec<Value>) {
     let mut cpu = None;
     let mut others = Vec::new();
     for metric in metrics {
-        let percent = metric.pointer(&format!("/resource/{part}/averageUtilization")).filter(|p| !p.is_null());
-        let is_cpu = metric["type"] == "Resource" && metric.pointer("/resource/name").is_some_and(|n| n == "cpu");
+        let percent =
+            metric.pointer(&format!("/resource/{part}/averageUtilization")).filter(|percent| !percent.is_null());
+        let is_cpu = metric["type"] == "Resource" && metric.pointer("/resource/name").is_some_and(|name| name == "cpu");
         match percent {
             Some(percent) if is_cpu && cpu.is_none() => cpu = Some(percent.clone()),
             _ => others.push(metric),
@@ -127,14 +132,14 @@ fn flat(metric: &Value, is_target: bool) -> Value {
 
     let mut values = inner.remove(if is_target { "target" } else { "current" }).unwrap_or_default();
     for (v2_name, flat_name) in names(&field, is_target) {
-        if let Some(value) = values.get_mut(v2_name).map(Value::take).filter(|v| !v.is_null()) {
+        if let Some(value) = values.get_mut(v2_name).map(Value::take).filter(|value| !value.is_null()) {
             inner.insert(flat_name.into(), value);
         }
     }
 
     if let Some(mut identifier) = inner.remove("metric") {
         inner.insert("metricName".into(), identifier["name"].take());
-        if let Some(selector) = identifier.get_mut("selector").map(Value::take).filter(|s| !s.is_null()) {
+        if let Some(selector) = identifier.get_mut("selector").map(Value::take).filter(|selector| !selector.is_null()) {
             inner.insert(if field == "external" { "metricSelector" } else { "selector" }.into(), selector);
         }
     }

@@ -36,14 +36,23 @@ pub struct Times {
 }
 
 /// A field's minimum, maximum and value names.
-type Field = (i64, i64, &'static [&'static str]);
+#[derive(Clone, Copy)]
+struct Field {
+    low: i64,
+    high: i64,
+    names: &'static [&'static str],
+}
 
 const FIELDS: [Field; 5] = [
-    (0, 59, &[]),
-    (0, 23, &[]),
-    (1, 31, &[]),
-    (1, 12, &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]),
-    (0, 6, &["sun", "mon", "tue", "wed", "thu", "fri", "sat"]),
+    Field { low: 0, high: 59, names: &[] },
+    Field { low: 0, high: 23, names: &[] },
+    Field { low: 1, high: 31, names: &[] },
+    Field {
+        low: 1,
+        high: 12,
+        names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
+    },
+    Field { low: 0, high: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] },
 ];
 
 /// Search limit for schedules that never fire.
@@ -78,11 +87,11 @@ impl Schedule {
 
         let mut sets = [0; FIELDS.len()];
         let mut is_any = [false; FIELDS.len()];
-        for ((field, form), (set, any)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
+        for ((field, form), (set, is_wildcard)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
             for part in field.split(',') {
                 let (bits, is_star) = read_part(part, form)?;
                 *set |= bits;
-                *any |= is_star;
+                *is_wildcard |= is_star;
             }
         }
 
@@ -132,9 +141,9 @@ fn every(text: &str) -> Option<SignedDuration> {
     let mut total_seconds = 0_f64;
     let mut rest = text.trim();
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
         let (number, after) = rest.split_at(digits);
-        let unit = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let unit = after.find(|character: char| character.is_ascii_digit()).unwrap_or(after.len());
         let (unit, after) = after.split_at(unit);
         let seconds = match unit {
             "h" => 3600.0,
@@ -153,9 +162,9 @@ fn every(text: &str) -> Option<SignedDuration> {
 }
 
 /// The values that part of a field allows, and whether it is a wildcard.
-fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), String> {
+fn read_part(part: &str, Field { low, high, names }: Field) -> Result<(u64, bool), String> {
     let number = |text: &str| -> Result<i64, String> {
-        if let Some(at) = names.iter().position(|w| w.eq_ignore_ascii_case(text)) {
+        if let Some(at) = names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
             return Ok(at as i64 + low);
         }
         text.parse()
@@ -166,7 +175,7 @@ fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), Strin
     let (first, last) = match range {
         "*" | "?" => (low, high),
         range => {
-            let (first, last) = range.split_once('-').map_or((range, None), |(a, b)| (a, Some(b)));
+            let (first, last) = range.split_once('-').map_or((range, None), |(first, last)| (first, Some(last)));
             let first = number(first)?;
             let last = match last {
                 Some(last) => number(last)?,
@@ -197,13 +206,13 @@ fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), Strin
 }
 
 impl Times {
-    fn has(set: u64, value: i8) -> bool {
+    fn has_bit(set: u64, value: i8) -> bool {
         set & (1 << value) != 0
     }
 
     fn is_day(&self, at: DateTime) -> bool {
-        let by_month = Self::has(self.days, at.day());
-        let by_week = Self::has(self.weekdays, at.weekday().to_sunday_zero_offset());
+        let by_month = Self::has_bit(self.days, at.day());
+        let by_week = Self::has_bit(self.weekdays, at.weekday().to_sunday_zero_offset());
         match self.is_any_day || self.is_any_weekday {
             true => by_month && by_week,
             false => by_month || by_week,
@@ -215,16 +224,16 @@ impl Times {
         let from = zone.to_datetime(last).with().second(0).subsec_nanosecond(0).build().ok()?;
         // In a repeated hour, use the second occurrence once the first has passed.
         let first = |at| {
-            let both = zone.to_ambiguous_timestamp(at);
-            both.earlier().ok().filter(|first| *first > last).or_else(|| both.later().ok())
+            let ambiguous = zone.to_ambiguous_timestamp(at);
+            ambiguous.earlier().ok().filter(|first| *first > last).or_else(|| ambiguous.later().ok())
         };
         let found = self.search(from.checked_add(1.minute()).ok()?, last, first, zone);
         // A schedule for all hours also fires during a repeated hour.
         let change = zone.following(last).next().map(|change| change.timestamp()).filter(|_| self.hours == HOURS);
         match change.filter(|change| found.is_some_and(|found| *change <= found)) {
-            Some(again) => {
+            Some(repeated) => {
                 let second = |at| zone.to_ambiguous_timestamp(at).later().ok();
-                self.search(zone.to_datetime(again), last, second, zone)
+                self.search(zone.to_datetime(repeated), last, second, zone)
             }
             None => found,
         }
@@ -240,13 +249,13 @@ impl Times {
     ) -> Option<Timestamp> {
         let end = at.year().saturating_add(YEARS_MAX);
         while at.year() <= end {
-            if !Self::has(self.months, at.month()) {
+            if !Self::has_bit(self.months, at.month()) {
                 at = at.date().first_of_month().checked_add(1.month()).ok()?.at(0, 0, 0, 0);
             } else if !self.is_day(at) {
                 at = at.date().checked_add(1.day()).ok()?.at(0, 0, 0, 0);
-            } else if !Self::has(self.hours, at.hour()) {
+            } else if !Self::has_bit(self.hours, at.hour()) {
                 at = at.with().minute(0).build().ok()?.checked_add(1.hour()).ok()?;
-            } else if !Self::has(self.minutes, at.minute()) {
+            } else if !Self::has_bit(self.minutes, at.minute()) {
                 at = at.checked_add(1.minute()).ok()?;
             } else {
                 let found = timestamp(at)?;

@@ -23,9 +23,11 @@ pub fn allocated_devices(allocation: &Value) -> impl Iterator<Item = DeviceId> {
 }
 
 /// Whether the `nodeSelector` of an allocation, slice or device matches a node. A missing selector matches all.
-pub fn matches_node(what: &Value, node: &str, labels: &Labels) -> bool {
-    let means = |all: NodeSelector| all.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(node, labels));
-    what["nodeSelector"].is_null() || NodeSelector::deserialize(&what["nodeSelector"]).is_ok_and(means)
+pub fn matches_node(holder: &Value, node: &str, labels: &Labels) -> bool {
+    let means = |selector: NodeSelector| {
+        selector.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(node, labels))
+    };
+    holder["nodeSelector"].is_null() || NodeSelector::deserialize(&holder["nodeSelector"]).is_ok_and(means)
 }
 
 /// The consumers that a claim is reserved for.

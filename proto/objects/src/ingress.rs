@@ -82,7 +82,8 @@ pub fn is_open(node: &Node) -> bool {
 /// The node's Ingress ports. A node without any receives no certificates.
 pub fn ports(node: &Node) -> Vec<u16> {
     let serves = is_open(node) && !has_label(node, WITHHELD);
-    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(PORTS)).filter(|_| serves);
+    let annotation =
+        node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PORTS)).filter(|_| serves);
     annotation.into_iter().flat_map(|text| text.split(',')).filter_map(|port| port.trim().parse().ok()).collect()
 }
 

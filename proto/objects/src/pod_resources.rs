@@ -11,28 +11,28 @@ pub type Amounts = BTreeMap<String, Quantity>;
 /// greater. Pod-level resources override both.
 pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
     let spec = pod.get("spec").unwrap_or(&Value::Null);
-    let of = |holder: &Value| amounts(holder.get("resources").unwrap_or(&Value::Null), key);
+    let amounts_of = |holder: &Value| amounts(holder.get("resources").unwrap_or(&Value::Null), key);
     let mut total = Amounts::new();
     for container in meta::list_at(spec, &["containers"]) {
-        add(&mut total, of(container));
+        add(&mut total, amounts_of(container));
     }
 
     let mut sidecars = Amounts::new();
     let mut largest = Amounts::new();
     for container in meta::list_at(spec, &["initContainers"]) {
         if meta::str_at(container, &["restartPolicy"]) == "Always" {
-            add(&mut total, of(container));
-            add(&mut sidecars, of(container));
+            add(&mut total, amounts_of(container));
+            add(&mut sidecars, amounts_of(container));
             merge_max(&mut largest, sidecars.clone());
         } else {
-            let mut with_sidecars = of(container);
+            let mut with_sidecars = amounts_of(container);
             add(&mut with_sidecars, sidecars.clone());
             merge_max(&mut largest, with_sidecars);
         }
     }
 
     merge_max(&mut total, largest);
-    total.extend(of(spec));
+    total.extend(amounts_of(spec));
     total
 }
 
@@ -41,8 +41,8 @@ pub fn amounts(holder: &Value, key: &str) -> Amounts {
     map.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value)?))).collect()
 }
 
-fn add(total: &mut Amounts, more: Amounts) {
-    for (name, amount) in more {
+fn add(total: &mut Amounts, amounts: Amounts) {
+    for (name, amount) in amounts {
         let sum = match total.remove(&name) {
             Some(old) => old + amount,
             None => amount,
@@ -65,30 +65,34 @@ pub fn qos_class(pod: &Value) -> &'static str {
     let amounts = |holder: &Value, list: &str| -> Vec<(String, Quantity)> {
         let found = meta::map_at(holder, &["resources", list]).into_iter().flatten();
         let counted = found.filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
-        let parsed = counted.filter_map(|(name, v)| Some((name.clone(), Quantity::from_value(v)?)));
-        parsed.filter(|(_, q)| !q.is_zero()).collect()
+        let parsed = counted.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value)?)));
+        parsed.filter(|(_, quantity)| !quantity.is_zero()).collect()
     };
 
     let spec = pod.get("spec").unwrap_or(&Value::Null);
-    let pod_level = spec.get("resources").is_some_and(|r| r.get("requests").is_some() || r.get("limits").is_some());
-    let holders: Vec<&Value> = if pod_level {
+    let has_pod_level = spec
+        .get("resources")
+        .is_some_and(|resources| resources.get("requests").is_some() || resources.get("limits").is_some());
+    let holders: Vec<&Value> = if has_pod_level {
         vec![spec]
     } else {
         meta::list_at(spec, &["containers"]).iter().chain(meta::list_at(spec, &["initContainers"])).collect()
     };
 
     let mut has_amounts = false;
-    let mut guaranteed = !holders.is_empty();
+    let mut is_guaranteed = !holders.is_empty();
     for holder in holders {
         let requests = amounts(holder, "requests");
         let limits = amounts(holder, "limits");
         has_amounts |= !requests.is_empty() || !limits.is_empty();
-        let same = limits.len() == 2
-            && limits.iter().all(|(name, limit)| requests.iter().any(|(n, request)| n == name && request == limit));
-        guaranteed &= same;
+        let requests_equal_limits = limits.len() == 2
+            && limits.iter().all(|(name, limit)| {
+                requests.iter().any(|(requested_name, request)| requested_name == name && request == limit)
+            });
+        is_guaranteed &= requests_equal_limits;
     }
 
-    match (has_amounts, guaranteed) {
+    match (has_amounts, is_guaranteed) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",

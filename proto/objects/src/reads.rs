@@ -12,11 +12,11 @@ pub type PodReferences = BTreeSet<(&'static str, String)>;
 
 /// All objects that a pod references. Missing or malformed fields are ignored.
 pub fn of_pod(pod: &Value) -> PodReferences {
-    let mut all = PodReferences::new();
+    let mut references = PodReferences::new();
     let mut add = |resource: &'static str, at: &Value, path: &[&str]| {
         let name = meta::str_at(at, path);
         if !name.is_empty() {
-            all.insert((resource, name.to_string()));
+            references.insert((resource, name.to_string()));
         }
     };
 
@@ -72,7 +72,7 @@ pub fn of_pod(pod: &Value) -> PodReferences {
     for claim in meta::list_at(pod, &["status", "resourceClaimStatuses"]) {
         add("resourceclaims", claim, &["resourceClaimName"]);
     }
-    all
+    references
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl Requirement {
         let mut values = values.cloned().unwrap_or_default();
         values.sort();
         values.dedup();
-        let bound = || values.first().and_then(|v| v.parse().ok());
+        let bound = || values.first().and_then(|value| value.parse().ok());
         let test = match operator {
             "Gt" => bound().map_or(Test::Never, Test::Gt),
             "Lt" => bound().map_or(Test::Never, Test::Lt),
@@ -44,15 +44,15 @@ impl Requirement {
     }
 
     fn holds(&self, value: Option<&str>) -> bool {
-        let listed = |values: &[String]| value.is_some_and(|v| values.iter().any(|w| w == v));
-        let number = || value.and_then(|v| v.parse::<i64>().ok());
+        let is_listed = |values: &[String]| value.is_some_and(|value| values.iter().any(|listed| listed == value));
+        let number = || value.and_then(|value| value.parse::<i64>().ok());
         match &self.test {
-            Test::In(values) => listed(values),
-            Test::NotIn(values) => !listed(values),
+            Test::In(values) => is_listed(values),
+            Test::NotIn(values) => !is_listed(values),
             Test::Exists => value.is_some(),
             Test::DoesNotExist => value.is_none(),
-            Test::Gt(bound) => number().is_some_and(|n| n > *bound),
-            Test::Lt(bound) => number().is_some_and(|n| n < *bound),
+            Test::Gt(bound) => number().is_some_and(|number| number > *bound),
+            Test::Lt(bound) => number().is_some_and(|number| number < *bound),
             Test::Never => false,
         }
     }
@@ -63,36 +63,39 @@ impl Requirement {
 pub struct Selector(Vec<Requirement>);
 
 impl Selector {
-    /// Builds a selector, adding the pod's own label values for the keys in `same` and `differ`. Keys that the pod
-    /// lacks are skipped (Kubernetes API reference, `matchLabelKeys`, `mismatchLabelKeys`).
+    /// Builds a selector, adding the pod's own label values for the keys in `match_keys` and `mismatch_keys`.
+    /// Keys that the pod lacks are skipped (Kubernetes API reference, `matchLabelKeys`, `mismatchLabelKeys`).
     pub fn of(
         selector: &LabelSelector,
-        own: &Labels,
-        same: Option<&Vec<String>>,
-        differ: Option<&Vec<String>>,
+        pod_labels: &Labels,
+        match_keys: Option<&Vec<String>>,
+        mismatch_keys: Option<&Vec<String>>,
     ) -> Self {
         let pairs = selector.match_labels.iter().flatten();
         let exact = |key: &str, operator, value: &String| Requirement::new(key, operator, Some(&vec![value.clone()]));
-        let mut all: Vec<_> = pairs.map(|(k, v)| exact(k, "In", v)).collect();
+        let mut requirements: Vec<_> = pairs.map(|(key, value)| exact(key, "In", value)).collect();
         let expressions = selector.match_expressions.iter().flatten();
-        all.extend(expressions.map(|e| Requirement::new(&e.key, &e.operator, e.values.as_ref())));
-        for (keys, operator) in [(same, "In"), (differ, "NotIn")] {
+        requirements.extend(
+            expressions
+                .map(|expression| Requirement::new(&expression.key, &expression.operator, expression.values.as_ref())),
+        );
+        for (keys, operator) in [(match_keys, "In"), (mismatch_keys, "NotIn")] {
             let keys = keys.into_iter().flatten();
-            all.extend(keys.filter_map(|k| Some(exact(k, operator, own.get(k)?))));
+            requirements.extend(keys.filter_map(|key| Some(exact(key, operator, pod_labels.get(key)?))));
         }
-        all.sort();
-        all.dedup();
-        Selector(all)
+        requirements.sort();
+        requirements.dedup();
+        Selector(requirements)
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|r| r.holds(labels.get(&r.key).map(String::as_str)))
+        self.0.iter().all(|requirement| requirement.holds(labels.get(&requirement.key).map(String::as_str)))
     }
 
     /// The label pairs that every match must have, for index lookups.
     pub fn exact_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().filter_map(|r| match &r.test {
-            Test::In(values) if values.len() == 1 => Some((r.key.as_str(), values[0].as_str())),
+        self.0.iter().filter_map(|requirement| match &requirement.test {
+            Test::In(values) if values.len() == 1 => Some((requirement.key.as_str(), values[0].as_str())),
             _ => None,
         })
     }
@@ -107,22 +110,32 @@ pub struct NodeTerm {
 
 impl NodeTerm {
     pub fn of(term: &NodeSelectorTerm) -> Self {
-        let read = |all: &Option<Vec<NodeSelectorRequirement>>| -> Vec<_> {
-            all.iter().flatten().map(|r| Requirement::new(&r.key, &r.operator, r.values.as_ref())).collect()
+        let read = |requirements: &Option<Vec<NodeSelectorRequirement>>| -> Vec<_> {
+            requirements
+                .iter()
+                .flatten()
+                .map(|requirement| {
+                    Requirement::new(&requirement.key, &requirement.operator, requirement.values.as_ref())
+                })
+                .collect()
         };
         NodeTerm { labels: read(&term.match_expressions), name: read(&term.match_fields) }
     }
 
     pub fn matches(&self, name: &str, labels: &Labels) -> bool {
-        let some = !self.labels.is_empty() || !self.name.is_empty();
-        some && self.labels.iter().all(|r| r.holds(labels.get(&r.key).map(String::as_str)))
-            && self.name.iter().all(|r| r.holds((r.key == "metadata.name").then_some(name)))
+        let has_requirements = !self.labels.is_empty() || !self.name.is_empty();
+        has_requirements
+            && self.labels.iter().all(|requirement| requirement.holds(labels.get(&requirement.key).map(String::as_str)))
+            && self
+                .name
+                .iter()
+                .all(|requirement| requirement.holds((requirement.key == "metadata.name").then_some(name)))
     }
 
     /// The only names that can match, if the term lists them, as DaemonSet pods do.
     pub fn names(&self) -> Option<&[String]> {
-        self.name.iter().find_map(|r| match &r.test {
-            Test::In(values) if r.key == "metadata.name" => Some(values.as_slice()),
+        self.name.iter().find_map(|requirement| match &requirement.test {
+            Test::In(values) if requirement.key == "metadata.name" => Some(values.as_slice()),
             _ => None,
         })
     }

@@ -51,7 +51,8 @@ impl LabelSelector {
     /// Parses the query form.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let parsed = Parser::new(text).requirements();
-        let mut requirements = parsed.map_err(|e| SelectorError(format!("unable to parse requirement: {e}")))?;
+        let mut requirements =
+            parsed.map_err(|error| SelectorError(format!("unable to parse requirement: {error}")))?;
         requirements.sort();
         Ok(LabelSelector { requirements, nothing: false })
     }
@@ -104,18 +105,18 @@ impl LabelSelector {
     }
 
     pub fn matches(&self, labels: Option<&Map>) -> bool {
-        self.matches_with(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
+        self.matches_with(|key| labels.and_then(|labels| labels.get(key)).and_then(Value::as_str))
     }
 
     /// Like [`matches`](Self::matches), with a lookup function for the labels.
     pub fn matches_with<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
-        !self.nothing && self.requirements.iter().all(|r| r.holds(lookup(&r.key)))
+        !self.nothing && self.requirements.iter().all(|requirement| requirement.holds(lookup(&requirement.key)))
     }
 
     /// `key=value` pairs that every match must have, for indices.
     pub fn exact_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.requirements.iter().filter_map(|r| match (r.operator, r.values.as_slice()) {
-            (Operator::Equals | Operator::In, [value]) => Some((r.key.as_str(), value.as_str())),
+        self.requirements.iter().filter_map(|requirement| match (requirement.operator, requirement.values.as_slice()) {
+            (Operator::Equals | Operator::In, [value]) => Some((requirement.key.as_str(), value.as_str())),
             _ => None,
         })
     }
@@ -123,15 +124,16 @@ impl LabelSelector {
 
 impl Requirement {
     fn holds(&self, value: Option<&str>) -> bool {
-        let listed = |v: &str| self.values.iter().any(|x| x == v);
+        let is_listed = |value: &str| self.values.iter().any(|listed| listed == value);
         match self.operator {
-            Operator::In | Operator::Equals => value.is_some_and(listed),
-            Operator::NotIn | Operator::NotEquals => !value.is_some_and(listed),
+            Operator::In | Operator::Equals => value.is_some_and(is_listed),
+            Operator::NotIn | Operator::NotEquals => !value.is_some_and(is_listed),
             Operator::Exists => value.is_some(),
             Operator::DoesNotExist => value.is_none(),
             Operator::GreaterThan | Operator::LessThan => {
-                let number = |t: &str| t.parse::<i64>().ok();
-                let (Some(have), Some(want)) = (value.and_then(number), self.values.first().and_then(|v| number(v)))
+                let number = |text: &str| text.parse::<i64>().ok();
+                let (Some(have), Some(want)) =
+                    (value.and_then(number), self.values.first().and_then(|value| number(value)))
                 else {
                     return false;
                 };
@@ -144,22 +146,22 @@ impl Requirement {
 /// The query form, sorted by key, as `scale` shows a selector.
 impl std::fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (i, r) in self.requirements.iter().enumerate() {
+        for (i, requirement) in self.requirements.iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;
             }
-            let first = r.values.first().map_or("", String::as_str);
-            match r.operator {
-                Operator::Equals => write!(f, "{}={first}", r.key)?,
-                Operator::NotEquals => write!(f, "{}!={first}", r.key)?,
+            let first = requirement.values.first().map_or("", String::as_str);
+            match requirement.operator {
+                Operator::Equals => write!(f, "{}={first}", requirement.key)?,
+                Operator::NotEquals => write!(f, "{}!={first}", requirement.key)?,
                 // An object's matchLabels prints as equality, a set of values in brackets.
-                Operator::In if r.values.len() == 1 => write!(f, "{}={first}", r.key)?,
-                Operator::In => write!(f, "{} in ({})", r.key, r.values.join(","))?,
-                Operator::NotIn => write!(f, "{} notin ({})", r.key, r.values.join(","))?,
-                Operator::Exists => write!(f, "{}", r.key)?,
-                Operator::DoesNotExist => write!(f, "!{}", r.key)?,
-                Operator::GreaterThan => write!(f, "{}>{first}", r.key)?,
-                Operator::LessThan => write!(f, "{}<{first}", r.key)?,
+                Operator::In if requirement.values.len() == 1 => write!(f, "{}={first}", requirement.key)?,
+                Operator::In => write!(f, "{} in ({})", requirement.key, requirement.values.join(","))?,
+                Operator::NotIn => write!(f, "{} notin ({})", requirement.key, requirement.values.join(","))?,
+                Operator::Exists => write!(f, "{}", requirement.key)?,
+                Operator::DoesNotExist => write!(f, "!{}", requirement.key)?,
+                Operator::GreaterThan => write!(f, "{}>{first}", requirement.key)?,
+                Operator::LessThan => write!(f, "{}<{first}", requirement.key)?,
             }
         }
         Ok(())
@@ -204,9 +206,9 @@ impl Parser {
     }
 
     fn eat(&mut self, symbol: &'static str) -> bool {
-        let found = *self.peek() == Token::Symbol(symbol);
-        self.at += usize::from(found);
-        found
+        let is_found = *self.peek() == Token::Symbol(symbol);
+        self.at += usize::from(is_found);
+        is_found
     }
 
     fn requirements(&mut self) -> Result<Vec<Requirement>, String> {
@@ -345,11 +347,13 @@ fn scan(text: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        if let Some(symbol) = SYMBOLS.iter().find(|s| rest.starts_with(**s)) {
+        if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
             tokens.push(Token::Symbol(symbol));
             rest = &rest[symbol.len()..];
         } else {
-            let end = rest.find(|c: char| c.is_whitespace() || "=!(),><".contains(c)).unwrap_or(rest.len());
+            let end = rest
+                .find(|character: char| character.is_whitespace() || "=!(),><".contains(character))
+                .unwrap_or(rest.len());
             tokens.push(Token::Word(rest[..end].to_string()));
             rest = &rest[end..];
         }

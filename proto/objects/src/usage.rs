@@ -54,7 +54,7 @@ impl ClusterUsage {
         let report = Arc::new(report);
         if let Some(before) = self.nodes.insert(node.to_owned(), report.clone()) {
             for pod in &before.pods {
-                if self.pods.get(&pod.key).is_some_and(|(by, _)| Arc::ptr_eq(by, &before)) {
+                if self.pods.get(&pod.key).is_some_and(|(source, _)| Arc::ptr_eq(source, &before)) {
                     self.pods.remove(&pod.key);
                 }
             }

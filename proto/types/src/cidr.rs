@@ -48,10 +48,10 @@ impl Cidr {
 
     /// Parses a comma-separated list with at most one range per IP family.
     pub fn of_each_family(text: &str) -> Result<Vec<Cidr>, BadCidr> {
-        let all = Cidr::list(text)?;
-        match all[..] {
-            [_] => Ok(all),
-            [first, second] if !first.is_of_family(second.base()) => Ok(all),
+        let cidrs = Cidr::list(text)?;
+        match cidrs[..] {
+            [_] => Ok(cidrs),
+            [first, second] if !first.is_of_family(second.base()) => Ok(cidrs),
             _ => Err(BadCidr { text: text.to_owned(), reason: "at most one IPv4 and one IPv6 range are allowed" }),
         }
     }
@@ -77,10 +77,10 @@ impl Cidr {
         u64::try_from(number(self.0.hostmask())).unwrap_or(u64::MAX).saturating_add(1)
     }
 
-    /// The address at offset `n`, or `None` if it is out of range.
-    pub fn nth(&self, n: u64) -> Option<IpAddr> {
-        let nth = || number(self.base()) + u128::from(n);
-        (n < self.size())
+    /// The address at offset `index`, or `None` if it is out of range.
+    pub fn nth(&self, index: u64) -> Option<IpAddr> {
+        let nth = || number(self.base()) + u128::from(index);
+        (index < self.size())
             .then(|| if self.base().is_ipv4() { IpAddr::V4((nth() as u32).into()) } else { IpAddr::V6(nth().into()) })
     }
 

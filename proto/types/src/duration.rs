@@ -20,12 +20,12 @@ pub enum InvalidDuration {
 pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
     let with_days = |_| text.parse::<Span>()?.to_duration(SpanRelativeTo::days_are_24_hours());
     let signed = text.parse::<SignedDuration>().or_else(with_days).map_err(|_| InvalidDuration::Syntax(text.into()))?;
-    checked(text, signed.try_into().map_err(|_| InvalidDuration::Negative(text.into()))?)
+    check_range(text, signed.try_into().map_err(|_| InvalidDuration::Negative(text.into()))?)
 }
 
 /// Like [`parse`], but a number without a unit means seconds.
 pub fn parse_or_seconds(text: &str) -> Result<Duration, InvalidDuration> {
-    text.parse().map_or_else(|_| parse(text), |seconds| checked(text, Duration::from_secs(seconds)))
+    text.parse().map_or_else(|_| parse(text), |seconds| check_range(text, Duration::from_secs(seconds)))
 }
 
 /// Like [`parse_or_seconds`], for a flag whose value is added to timestamps. It is never negative.
@@ -39,7 +39,7 @@ pub fn parse_whole_seconds<T: TryFrom<u64>>(text: &str) -> Result<T, InvalidDura
     text.parse::<u64>().or_else(with_units)?.try_into().map_err(|_| InvalidDuration::TooLong(text.into()))
 }
 
-fn checked(text: &str, duration: Duration) -> Result<Duration, InvalidDuration> {
+fn check_range(text: &str, duration: Duration) -> Result<Duration, InvalidDuration> {
     u64::try_from(duration.as_millis()).map(|_| duration).map_err(|_| InvalidDuration::TooLong(text.into()))
 }
 

@@ -105,12 +105,12 @@ pub fn runs_once(controller: &str) -> bool {
 pub fn has_one_writer(volume: &PersistentVolume) -> bool {
     let Some(spec) = &volume.spec else { return false };
     let modes = spec.access_modes.as_deref().unwrap_or_default();
-    let only = |allowed: &[&str]| !modes.is_empty() && modes.iter().all(|mode| allowed.contains(&mode.as_str()));
+    let has_only = |allowed: &[&str]| !modes.is_empty() && modes.iter().all(|mode| allowed.contains(&mode.as_str()));
     let is_for_one =
-        only(&["ReadWriteOncePod"]) || spec.host_path.is_none() && only(&["ReadWriteOnce", "ReadWriteOncePod"]);
+        has_only(&["ReadWriteOncePod"]) || spec.host_path.is_none() && has_only(&["ReadWriteOnce", "ReadWriteOncePod"]);
     // CSI uses the most permissive mode, so a volume that also allows many readers still has one writer.
     let is_csi_single_writer =
-        spec.csi.is_some() && only(&["ReadWriteOnce", "ReadOnlyMany"]) && !only(&["ReadOnlyMany"]);
+        spec.csi.is_some() && has_only(&["ReadWriteOnce", "ReadOnlyMany"]) && !has_only(&["ReadOnlyMany"]);
     (is_for_one || is_csi_single_writer) && only_node(volume).is_none()
 }
 
@@ -122,10 +122,13 @@ pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
     let mut nodes = BTreeSet::new();
     for term in &required.node_selector_terms {
         let expressions = term.match_expressions.iter().chain(&term.match_fields).flatten();
-        let names = expressions.filter(|e| ["kubernetes.io/hostname", "metadata.name"].contains(&&*e.key));
-        let node = names.filter(|e| e.operator == "In").find_map(|e| match e.values.as_deref() {
-            Some([name]) => Some(name.as_str()),
-            _ => None,
+        let names =
+            expressions.filter(|expression| ["kubernetes.io/hostname", "metadata.name"].contains(&&*expression.key));
+        let node = names.filter(|expression| expression.operator == "In").find_map(|expression| {
+            match expression.values.as_deref() {
+                Some([name]) => Some(name.as_str()),
+                _ => None,
+            }
         });
         nodes.insert(node?);
     }

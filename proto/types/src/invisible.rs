@@ -46,11 +46,14 @@ pub fn find_false_space(text: &str) -> Option<FalseSpace> {
         }
 
         let last_word = line.split(" #").next().unwrap_or_default().split_ascii_whitespace().next_back();
-        let header = last_word.unwrap_or_default().trim_end_matches(|c: char| matches!(c, '+' | '-' | '1'..='9'));
+        let header = last_word
+            .unwrap_or_default()
+            .trim_end_matches(|character: char| matches!(character, '+' | '-' | '1'..='9'));
         let parent = if content.contains(':') { line.len() - content.len() } else { indentation };
         block_parent = matches!(header, "|" | ">").then_some(parent);
 
-        let after_key = content.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_./-".contains(c));
+        let after_key = content
+            .trim_start_matches(|character: char| character.is_ascii_alphanumeric() || "_./-".contains(character));
         let suspect = match after_key.strip_prefix(':') {
             Some(value) => value.trim_start_matches(' ').chars().next(),
             None if after_key.len() == content.len() => content.chars().next(),

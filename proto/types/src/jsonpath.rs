@@ -138,14 +138,14 @@ impl Template {
 /// Finds the closing brace, ignoring braces in quotes.
 fn closing(text: &str) -> Option<usize> {
     let mut quote = None;
-    let mut escaped = false;
-    for (at, c) in text.char_indices() {
-        match (quote, c) {
-            _ if escaped => escaped = false,
-            (_, '\\') => escaped = true,
+    let mut is_escaped = false;
+    for (at, character) in text.char_indices() {
+        match (quote, character) {
+            _ if is_escaped => is_escaped = false,
+            (_, '\\') => is_escaped = true,
             (None, '}') => return Some(at),
-            (None, '"' | '\'') => quote = Some(c),
-            (Some(q), c) if q == c => quote = None,
+            (None, '"' | '\'') => quote = Some(character),
+            (Some(open), character) if open == character => quote = None,
             _ => {}
         }
     }
@@ -155,16 +155,18 @@ fn closing(text: &str) -> Option<usize> {
 /// Parses a quoted string with `\n` and `\t` escapes.
 fn literal(text: &str) -> Result<String, InvalidJsonPath> {
     let quote = text.chars().next().unwrap_or('"');
-    let inner =
-        text.strip_prefix(quote).and_then(|t| t.strip_suffix(quote)).ok_or_else(|| format!("{text} is not closed"))?;
+    let inner = text
+        .strip_prefix(quote)
+        .and_then(|rest| rest.strip_suffix(quote))
+        .ok_or_else(|| format!("{text} is not closed"))?;
     Ok(inner.replace("\\n", "\n").replace("\\t", "\t").replace("\\\"", "\"").replace("\\\\", "\\"))
 }
 
 fn parse_path(text: &str) -> Result<Vec<Step>, InvalidJsonPath> {
     let mut steps = Vec::new();
     let mut chars = text.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
+    while let Some(character) = chars.next() {
+        match character {
             '$' if steps.is_empty() => steps.push(Step::Root),
             '@' if steps.is_empty() => {}
             '.' if chars.peek() == Some(&'.') => {
@@ -182,11 +184,11 @@ fn parse_path(text: &str) -> Result<Vec<Step>, InvalidJsonPath> {
                 }
             }
             '[' => steps.push(bracket(&inside(&mut chars, text)?)?),
-            c if steps.is_empty() => {
+            character if steps.is_empty() => {
                 let name = field(&mut chars);
-                steps.push(name_step(format!("{c}{name}")));
+                steps.push(name_step(format!("{character}{name}")));
             }
-            c => return Err(format!("{c:?} was not expected in the path {text:?}").into()),
+            character => return Err(format!("{character:?} was not expected in the path {text:?}").into()),
         }
     }
     Ok(steps)
@@ -199,15 +201,15 @@ fn name_step(name: String) -> Step {
 /// Reads a field name. A backslash escapes the next character.
 fn field(chars: &mut Peekable<Chars<'_>>) -> String {
     let mut name = String::new();
-    while let Some(&c) = chars.peek() {
-        match c {
+    while let Some(&character) = chars.peek() {
+        match character {
             '.' | '[' => break,
             '\\' => {
                 chars.next();
                 name.extend(chars.next());
                 continue;
             }
-            c => name.push(c),
+            character => name.push(character),
         }
         chars.next();
     }
@@ -219,10 +221,10 @@ fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, Invalid
     let mut depth = 1;
     let mut quote = None;
     let mut text = String::new();
-    for c in chars.by_ref() {
-        match (quote, c) {
-            (Some(q), c) if q == c => quote = None,
-            (None, '"' | '\'') => quote = Some(c),
+    for character in chars.by_ref() {
+        match (quote, character) {
+            (Some(open), character) if open == character => quote = None,
+            (None, '"' | '\'') => quote = Some(character),
             (None, '[') if depth == DEPTH_MAX => return Err("filters are nested too deeply".into()),
             (None, '[') => depth += 1,
             (None, ']') => depth -= 1,
@@ -231,14 +233,14 @@ fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, Invalid
         if depth == 0 {
             return Ok(text);
         }
-        text.push(c);
+        text.push(character);
     }
     Err(format!("no ] closes a [ in the path {path:?}").into())
 }
 
 fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
     let text = text.trim();
-    if let Some(filter) = text.strip_prefix("?(").and_then(|t| t.strip_suffix(')')) {
+    if let Some(filter) = text.strip_prefix("?(").and_then(|rest| rest.strip_suffix(')')) {
         return parse_filter(filter);
     }
     if text == "*" {
@@ -253,11 +255,13 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
         return Ok(Step::Union(text.split(',').map(bracket).collect::<Result<_, InvalidJsonPath>>()?));
     }
 
-    let number =
-        |t: &str| t.trim().parse::<i64>().ok().ok_or_else(|| format!("[{text}] is not an index, slice or quoted name"));
+    let number = |part: &str| {
+        part.trim().parse::<i64>().ok().ok_or_else(|| format!("[{text}] is not an index, slice or quoted name"))
+    };
     if text.contains(':') {
         let bounds: Vec<&str> = text.split(':').collect();
-        let bound = |i: usize| bounds.get(i).filter(|t| !t.trim().is_empty()).map(|t| number(t)).transpose();
+        let bound =
+            |i: usize| bounds.get(i).filter(|part| !part.trim().is_empty()).map(|part| number(part)).transpose();
         return Ok(Step::Slice(bound(0)?, bound(1)?, bound(2)?.unwrap_or(1).max(1)));
     }
     Ok(Step::Index(number(text)?))
@@ -284,10 +288,10 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
 /// Splits a comparison at its first unquoted operator.
 fn comparison(text: &str) -> Option<(&str, &'static str, &str)> {
     let mut quote = None;
-    for (at, c) in text.char_indices() {
+    for (at, character) in text.char_indices() {
         match quote {
-            Some(q) if q == c => quote = None,
-            None if c == '"' || c == '\'' => quote = Some(c),
+            Some(open) if open == character => quote = None,
+            None if character == '"' || character == '\'' => quote = Some(character),
             None => {
                 let found = ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|op| text[at..].starts_with(op));
                 if let Some(operator) = found {
@@ -328,7 +332,7 @@ fn word(value: &Value) -> String {
 fn walk<'v>(steps: &[Step], root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
     let mut current = vec![value];
     for step in steps {
-        current = current.into_iter().flat_map(|v| take(step, root, v)).collect();
+        current = current.into_iter().flat_map(|value| take(step, root, value)).collect();
     }
     current
 }
@@ -355,13 +359,13 @@ fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
             let to = to.map_or(list.len(), clamp);
             list.get(from..to).unwrap_or_default().iter().step_by(*stride as usize).collect()
         }
-        Step::Union(steps) => steps.iter().flat_map(|s| take(s, root, value)).collect(),
+        Step::Union(steps) => steps.iter().flat_map(|step| take(step, root, value)).collect(),
         Step::Descend => {
-            let mut all = vec![value];
+            let mut descendants = vec![value];
             for child in children() {
-                all.extend(take(step, root, child));
+                descendants.extend(take(step, root, child));
             }
-            all
+            descendants
         }
         Step::Filter(path, test) => {
             children().into_iter().filter(|child| matches(path, test.as_ref(), root, child)).collect()
@@ -380,8 +384,8 @@ fn matches(path: &[Step], test: Option<&(String, Operand)>, root: &Value, value:
     let (Some(left), Some(right)) = (left, right) else { return false };
 
     let order = match (left.as_f64(), right.as_f64()) {
-        (Some(a), Some(b)) => a.partial_cmp(&b),
-        _ => left.as_str().zip(right.as_str()).map(|(a, b)| a.cmp(b)),
+        (Some(left), Some(right)) => left.partial_cmp(&right),
+        _ => left.as_str().zip(right.as_str()).map(|(left, right)| left.cmp(right)),
     };
     match operator.as_str() {
         "==" => left == right || order.is_some_and(std::cmp::Ordering::is_eq),

@@ -59,7 +59,7 @@ impl<'a> LocalVolume<'a> {
 
 /// Whether a name stays within a node's volume directory, and is none of the hidden ones there.
 pub fn is_directory_name(name: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || matches!(character, '-' | '_' | '.');
     !name.is_empty() && !name.starts_with('.') && name.chars().all(is_plain)
 }
 
@@ -70,18 +70,18 @@ pub fn hostname_of(node: &Node) -> Option<&str> {
 
 /// Whether a volume has the annotation [`USED`].
 pub fn was_used(volume: &PersistentVolume) -> bool {
-    volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(USED))
+    volume.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(USED))
 }
 
 /// Whether a volume's data must be removed now: it is being deleted, is unbound and has the `Delete` policy.
 pub fn should_reclaim(volume: &PersistentVolume) -> bool {
-    let is = |text: Option<&String>, wanted: &str| text.is_some_and(|text| text == wanted);
+    let equals = |text: Option<&String>, wanted: &str| text.is_some_and(|text| text == wanted);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_ref());
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_ref());
     volume.metadata.deletion_timestamp.is_some()
         && volume.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
-        && !is(phase, "Bound")
-        && is(policy, "Delete")
+        && !equals(phase, "Bound")
+        && equals(policy, "Delete")
 }
 
 #[cfg(test)]

@@ -15,15 +15,15 @@ pub fn str_at<'a>(obj: &'a Value, path: &[&str]) -> &'a str {
 
 /// The value at `obj.a.b`.
 pub fn at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    path.iter().try_fold(obj, |v, key| v.get(key))
+    path.iter().try_fold(obj, |parent, key| parent.get(key))
 }
 
 /// Whether two objects are equal except for these members.
-pub fn equal_except(a: &Value, b: &Value, except: &[&str]) -> bool {
-    let (Value::Object(a), Value::Object(b)) = (a, b) else { return a == b };
+pub fn equal_except(left: &Value, right: &Value, except: &[&str]) -> bool {
+    let (Value::Object(left), Value::Object(right)) = (left, right) else { return left == right };
     let counts = |key: &&String| !except.contains(&key.as_str());
-    a.keys().filter(counts).count() == b.keys().filter(counts).count()
-        && a.iter().all(|(key, value)| !counts(&key) || b.get(key) == Some(value))
+    left.keys().filter(counts).count() == right.keys().filter(counts).count()
+        && left.iter().all(|(key, value)| !counts(&key) || right.get(key) == Some(value))
 }
 
 /// The integer at `obj.a.b`.
@@ -90,7 +90,7 @@ pub fn owner_references(obj: &Value) -> &[Value] {
 }
 /// The one owner reference with `controller: true`.
 pub fn controller_of(obj: &Value) -> Option<&Value> {
-    owner_references(obj).iter().find(|r| bool_at(r, &["controller"]))
+    owner_references(obj).iter().find(|owner| bool_at(owner, &["controller"]))
 }
 pub fn creation_timestamp(obj: &Value) -> Option<Timestamp> {
     time_at(obj, &["metadata", "creationTimestamp"])
@@ -99,7 +99,7 @@ pub fn deletion_timestamp(obj: &Value) -> Option<Timestamp> {
     time_at(obj, &["metadata", "deletionTimestamp"])
 }
 pub fn is_being_deleted(obj: &Value) -> bool {
-    at(obj, &["metadata", "deletionTimestamp"]).is_some_and(|v| !v.is_null())
+    at(obj, &["metadata", "deletionTimestamp"]).is_some_and(|value| !value.is_null())
 }
 
 /// The RFC 3339 time at `obj.a.b`.
@@ -146,9 +146,9 @@ pub fn remove_annotation(obj: &mut Value, key: &str) {
         return;
     }
 
-    let Some(all) = obj.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
-    all.shift_remove(key);
-    if all.is_empty() {
+    let Some(annotations) = obj.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
+    annotations.shift_remove(key);
+    if annotations.is_empty() {
         unset(obj, "annotations");
     }
 }

@@ -30,8 +30,8 @@ fn is_below(namespace: &str, parent: &str) -> bool {
 pub fn is_restricted(label: &str) -> bool {
     let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
     let kubernetes = is_below(namespace, "kubernetes.io") || is_below(namespace, "k8s.io");
-    let own = OWN_LABELS.contains(&label)
+    let is_kubelet_label = OWN_LABELS.contains(&label)
         || is_below(namespace, "kubelet.kubernetes.io")
         || is_below(namespace, "node.kubernetes.io");
-    is_below(namespace, RESTRICTED) || kubernetes && !own
+    is_below(namespace, RESTRICTED) || kubernetes && !is_kubelet_label
 }

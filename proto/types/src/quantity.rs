@@ -67,7 +67,8 @@ impl Quantity {
             b'+' => (false, &text[1..]),
             _ => (false, text),
         };
-        let end = digits.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(digits.len());
+        let end =
+            digits.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(digits.len());
         let (number, suffix) = digits.split_at(end);
         if number.is_empty() || !is_suffix_shaped(suffix) {
             return Err(QuantityError::Format);
@@ -82,7 +83,7 @@ impl Quantity {
         // As upstream, only the binary family is capped at 2^63. The others extend to the limit of exact
         // representation.
         let limit = if format == Format::Binary { MAX_BINARY } else { MAX };
-        let nanos = scaled(integer, fraction, scale).min(limit);
+        let nanos = to_nanos(integer, fraction, scale).min(limit);
         Ok(Quantity { nanos: if negative { -nanos } else { nanos }, format })
     }
 
@@ -140,21 +141,21 @@ impl Quantity {
     }
 }
 
-fn clamp(n: i128) -> i64 {
-    i64::try_from(n).unwrap_or(if n < 0 { i64::MIN } else { i64::MAX })
+fn clamp(number: i128) -> i64 {
+    i64::try_from(number).unwrap_or(if number < 0 { i64::MIN } else { i64::MAX })
 }
 
-fn div_up(n: i128, by: i128) -> i128 {
-    let quotient = n / by;
-    let rest = n % by;
-    if rest == 0 { quotient } else { quotient + n.signum() }
+fn div_up(dividend: i128, divisor: i128) -> i128 {
+    let quotient = dividend / divisor;
+    let rest = dividend % divisor;
+    if rest == 0 { quotient } else { quotient + dividend.signum() }
 }
 
 fn is_suffix_shaped(suffix: &str) -> bool {
-    let letters_end = suffix.find(|c: char| !"eEinumkKMGTP".contains(c)).unwrap_or(suffix.len());
+    let letters_end = suffix.find(|character: char| !"eEinumkKMGTP".contains(character)).unwrap_or(suffix.len());
     let rest = &suffix[letters_end..];
     let rest = rest.strip_prefix(['+', '-']).unwrap_or(rest);
-    rest.bytes().all(|c| c.is_ascii_digit())
+    rest.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 enum Scale {
@@ -176,7 +177,7 @@ impl Scale {
 }
 
 /// `whole.fraction` times the scale, in nanos. Rounds up and saturates.
-fn scaled(integer: &str, fraction: &str, scale: Scale) -> i128 {
+fn to_nanos(integer: &str, fraction: &str, scale: Scale) -> i128 {
     // Further digits cannot affect the result.
     const DIGITS_MAX: usize = 36;
 
@@ -187,19 +188,19 @@ fn scaled(integer: &str, fraction: &str, scale: Scale) -> i128 {
     };
 
     let significant = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(integer.len().min(DIGITS_MAX)))];
-    let has_lost_digits = fraction[significant.len()..].bytes().any(|c| c != b'0');
+    let has_lost_digits = fraction[significant.len()..].bytes().any(|byte| byte != b'0');
     let mantissa = integer
         .bytes()
         .chain(significant.bytes())
-        .try_fold(0i128, |n, c| n.checked_mul(10)?.checked_add(i128::from(c - b'0')));
-    let Some(mantissa) = mantissa.and_then(|m| m.checked_mul(multiplier)) else { return MAX };
+        .try_fold(0i128, |total, byte| total.checked_mul(10)?.checked_add(i128::from(byte - b'0')));
+    let Some(mantissa) = mantissa.and_then(|mantissa| mantissa.checked_mul(multiplier)) else { return MAX };
 
     let power = 9 + exp - significant.len() as i32;
     let nanos = if power >= 0 {
         u32::try_from(power)
             .ok()
-            .and_then(|p| 10i128.checked_pow(p))
-            .and_then(|p| mantissa.checked_mul(p))
+            .and_then(|exponent| 10i128.checked_pow(exponent))
+            .and_then(|factor| mantissa.checked_mul(factor))
             .unwrap_or(if mantissa == 0 { 0 } else { MAX })
     } else {
         match 10i128.checked_pow(power.unsigned_abs()) {
@@ -220,7 +221,7 @@ impl fmt::Display for Quantity {
         if self.nanos == 0 {
             return f.write_str("0");
         }
-        let whole_kibis = self.nanos % (1024 * NANO) == 0;
+        let is_whole_kibis = self.nanos % (1024 * NANO) == 0;
         let format = match self.format {
             // Values below 1Ki or with a fraction use the decimal family.
             Format::Binary if self.nanos.abs() >= 1024 * NANO && self.nanos % NANO == 0 => Format::Binary,
@@ -231,7 +232,7 @@ impl fmt::Display for Quantity {
         if format == Format::Binary {
             let mut units = self.nanos / NANO;
             let mut suffix = "";
-            if whole_kibis {
+            if is_whole_kibis {
                 for (name, _) in BINARY {
                     if units % 1024 != 0 {
                         break;
@@ -254,7 +255,7 @@ impl fmt::Display for Quantity {
         match format {
             Format::Exponent if exp != 0 => write!(f, "{mantissa}e{exp}"),
             _ => {
-                let suffix = DECIMAL.iter().find(|(_, e)| *e == exp).map_or("", |(name, _)| name);
+                let suffix = DECIMAL.iter().find(|(_, exponent)| *exponent == exp).map_or("", |(name, _)| name);
                 write!(f, "{mantissa}{suffix}")
             }
         }

@@ -101,7 +101,7 @@ impl Lenient<'_> {
         let Value::Number(number) = self.value else { return Err(Error::custom("not a number")) };
         let integer = number.as_i64().map(i128::from).or(number.as_u64().map(i128::from));
         // A cast from a float saturates.
-        let integer = integer.or(number.as_f64().map(|n| n as i128));
+        let integer = integer.or(number.as_f64().map(|number| number as i128));
         Ok(integer.unwrap_or_default().clamp(least, most))
     }
 }

@@ -51,8 +51,8 @@ impl StateAnnotation {
     }
 
     pub fn in_metadata(self, metadata: &ObjectMeta) -> Option<&str> {
-        let all = metadata.annotations.as_ref()?;
-        all.get(self.legacy_key).or_else(|| all.get(self.key)).map(String::as_str)
+        let annotations = metadata.annotations.as_ref()?;
+        annotations.get(self.legacy_key).or_else(|| annotations.get(self.key)).map(String::as_str)
     }
 
     pub fn set(self, object: &mut Value, value: &str) {

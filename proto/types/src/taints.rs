@@ -18,15 +18,15 @@ pub fn parse(text: &str) -> Result<Taint, String> {
 
 /// Parses the taints of one node, which must differ in key or effect.
 pub fn parse_all(texts: &[String]) -> Result<Vec<Taint>, String> {
-    let mut all: Vec<Taint> = Vec::new();
+    let mut taints: Vec<Taint> = Vec::new();
     for text in texts {
         let taint = parse(text).map_err(|problem| format!("{text:?}: {problem}"))?;
-        if all.iter().any(|other| other.key == taint.key && other.effect == taint.effect) {
+        if taints.iter().any(|other| other.key == taint.key && other.effect == taint.effect) {
             return Err(format!("the key {} has the effect {} twice; remove one", taint.key, taint.effect));
         }
-        all.push(taint);
+        taints.push(taint);
     }
-    Ok(all)
+    Ok(taints)
 }
 
 /// Validates the key and value of a taint or a label.
@@ -47,8 +47,8 @@ pub fn format(taint: &Taint) -> String {
 /// Whether a toleration matches a taint (Kubernetes API reference, `Toleration`). An empty effect matches all effects,
 /// and an empty key with `Exists` all keys.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let set = |s: &'_ Option<String>| s.clone().filter(|s| !s.is_empty());
-    if set(&toleration.effect).is_some_and(|e| e != taint.effect) {
+    let set = |field: &'_ Option<String>| field.clone().filter(|text| !text.is_empty());
+    if set(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
         return false;
     }
     let exists = toleration.operator.as_deref() == Some("Exists");

@@ -104,7 +104,7 @@ fn place(node: &str, is_replicated: bool) -> String {
 
 /// Whether a volume has the annotation [`RESTORING`].
 pub fn is_restoring(volume: &PersistentVolume) -> bool {
-    volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(RESTORING))
+    volume.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(RESTORING))
 }
 
 /// Whether a volume's pods must wait for a move or a restore.

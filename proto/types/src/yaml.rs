@@ -24,7 +24,7 @@ fn block(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(map) => {
             let mut pairs: Vec<_> = map.iter().collect();
-            pairs.sort_by_key(|(k, _)| k.as_str());
+            pairs.sort_by_key(|(key, _)| key.as_str());
             for (index, (key, inner)) in pairs.into_iter().enumerate() {
                 if index > 0 {
                     out.push_str(&pad);
@@ -33,11 +33,11 @@ fn block(value: &Value, indent: usize, out: &mut String) {
                 scalar(&Value::String(key.clone()), indent, out);
                 out.push(':');
                 match inner {
-                    Value::Object(m) if !m.is_empty() => {
+                    Value::Object(members) if !members.is_empty() => {
                         let _ = write!(out, "\n{pad}  ");
                         block(inner, indent + 2, out);
                     }
-                    Value::Array(l) if !l.is_empty() => {
+                    Value::Array(items) if !items.is_empty() => {
                         let _ = write!(out, "\n{pad}");
                         block(inner, indent, out);
                     }
@@ -83,7 +83,8 @@ fn scalar(value: &Value, indent: usize, out: &mut String) {
 }
 
 fn is_printable(text: &str) -> bool {
-    !text.starts_with([' ', '\n']) && text.chars().all(|c| c == '\n' || c == '\t' || !c.is_control())
+    !text.starts_with([' ', '\n'])
+        && text.chars().all(|character| character == '\n' || character == '\t' || !character.is_control())
 }
 
 /// Writes a multi-line string as a block scalar.
@@ -130,16 +131,18 @@ fn needs_quotes(text: &str) -> bool {
             | "="
             | "<<"
     );
-    let is_number_like = text.trim_start_matches(['+', '-']).starts_with(|c: char| c.is_ascii_digit() || c == '.')
-        && text
-            .chars()
-            .all(|c| c.is_ascii_hexdigit() || matches!(c, '.' | '+' | '-' | '_' | ':' | 'x' | 'o' | 'T' | 'Z'));
+    let is_number_like = text
+        .trim_start_matches(['+', '-'])
+        .starts_with(|character: char| character.is_ascii_digit() || character == '.')
+        && text.chars().all(|character| {
+            character.is_ascii_hexdigit() || matches!(character, '.' | '+' | '-' | '_' | ':' | 'x' | 'o' | 'T' | 'Z')
+        });
 
     let starts_with_indicator = "!&*-?:[]{},#|>@`\"'% ".contains(first);
     // `-`, `:` and `?` are indicators only before whitespace.
     let is_plain_start = || {
         matches!(first, '-' | ':' | '?')
-            && text.chars().nth(1).is_some_and(|c| !c.is_whitespace())
+            && text.chars().nth(1).is_some_and(|character| !character.is_whitespace())
             && !text.starts_with("---")
     };
 

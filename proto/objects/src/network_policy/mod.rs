@@ -110,7 +110,7 @@ fn read_ports(rule: &Value) -> Option<Vec<Port>> {
 }
 
 fn read_port(port: &Value) -> Option<Port> {
-    let number = |value: &Value| value.as_i64().and_then(|n| u16::try_from(n).ok());
+    let number = |value: &Value| value.as_i64().and_then(|number| u16::try_from(number).ok());
     let protocol = port.get("protocol").and_then(Value::as_str).unwrap_or("TCP").to_owned();
     let last = port.get("endPort").filter(|last| !last.is_null());
     let number = match port.get("port") {

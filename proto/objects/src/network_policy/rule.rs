@@ -73,16 +73,16 @@ impl Rule {
             _ => None,
         });
         let any_peer = [None];
-        let mut all = self.sources();
+        let mut sources = self.sources();
         for (protocol, name) in by_name {
             match &self.peers {
-                None => all.extend(any_peer.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
+                None => sources.extend(any_peer.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
                 Some(peers) => {
-                    all.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
+                    sources.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
                 }
             }
         }
-        all
+        sources
     }
 }
 
@@ -100,12 +100,12 @@ impl Selection {
     }
 
     pub(super) fn new(namespaces: Namespaces, pods: LabelSelector, port: Option<(String, String)>) -> Selection {
-        let of = match &namespaces {
+        let scope = match &namespaces {
             Namespaces::One(name) => format!("namespace {name}"),
             Namespaces::Labelled(selector) => format!("namespaces {selector}"),
         };
-        let called = port.as_ref().map(|(protocol, name)| format!("{protocol} {name}")).unwrap_or_default();
-        let digest = Sha256::digest(format!("{of}\npods {pods}\nport {called}"));
+        let port_name = port.as_ref().map(|(protocol, name)| format!("{protocol} {name}")).unwrap_or_default();
+        let digest = Sha256::digest(format!("{scope}\npods {pods}\nport {port_name}"));
         let id = hex::encode(&digest[..16]);
         Selection { namespaces, pods, port, id }
     }

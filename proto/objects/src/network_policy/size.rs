@@ -48,8 +48,8 @@ impl Size {
 }
 
 impl std::iter::Sum for Size {
-    fn sum<I: Iterator<Item = Size>>(all: I) -> Size {
-        all.fold(Size::default(), |sum, size| Size {
+    fn sum<I: Iterator<Item = Size>>(sizes: I) -> Size {
+        sizes.fold(Size::default(), |sum, size| Size {
             rules: sum.rules.saturating_add(size.rules),
             elements: sum.elements.saturating_add(size.elements),
         })

@@ -54,8 +54,8 @@ pub fn verdict<'p>(
     to: &TraceEndpoint,
     target: &Target,
 ) -> Verdict {
-    let (own, other) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
-    let Some(pod) = &own.pod else { return Verdict::Open };
+    let (subject, other) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
+    let Some(pod) = &subject.pod else { return Verdict::Open };
 
     let mut isolating = Vec::new();
     for (name, policy) in policies.into_iter().filter(|(_, policy)| policy.selects(&pod.labels)) {
@@ -84,15 +84,17 @@ fn allows(rule: &Rule, other: &TraceEndpoint, to: &TraceEndpoint, target: &Targe
 }
 
 fn is_port(port: &Port, to: &TraceEndpoint, target: &Target) -> bool {
-    let called = |name: &String| {
+    let is_target_port = |name: &String| {
         let mut ports = to.pod.iter().flat_map(|pod| &pod.ports);
-        ports.any(|(protocol, its, number)| *protocol == port.protocol && its == name && *number == target.port)
+        ports.any(|(protocol, port_name, number)| {
+            *protocol == port.protocol && port_name == name && *number == target.port
+        })
     };
     port.protocol == target.protocol
         && match &port.number {
             Number::Every => true,
             Number::Range(first, last) => (*first..=*last).contains(&target.port),
-            Number::Named(name) => called(name),
+            Number::Named(name) => is_target_port(name),
         }
 }
 

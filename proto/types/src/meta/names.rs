@@ -33,20 +33,22 @@ fn too_many_bytes(max: usize) -> String {
     format!("must be no more than {max} bytes")
 }
 
-fn lower_alnum(c: u8) -> bool {
-    c.is_ascii_lowercase() || c.is_ascii_digit()
+fn lower_alnum(byte: u8) -> bool {
+    byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
 fn ends_ok(text: &str, edge: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {
-        (Some(first), Some(last)) => edge(*first) && edge(*last) && bytes.iter().all(|c| edge(*c) || inner(*c)),
+        (Some(first), Some(last)) => {
+            edge(*first) && edge(*last) && bytes.iter().all(|byte| edge(*byte) || inner(*byte))
+        }
         _ => false,
     }
 }
 
 fn is_label(text: &str) -> bool {
-    ends_ok(text, lower_alnum, |c| c == b'-')
+    ends_ok(text, lower_alnum, |byte| byte == b'-')
 }
 
 /// An RFC 1123 label: at most 63 of `a-z0-9-`.
@@ -84,11 +86,12 @@ pub fn dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
     if value.len() > DNS1123_SUBDOMAIN_MAX {
         errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
-    let ok = !value.is_empty()
-        && value
-            .split('.')
-            .all(|l| is_label(l.strip_prefix('_').unwrap_or(l)) || ends_ok(l, lower_alnum, |c| c == b'-' || c == b'_'));
-    if !ok {
+    let is_valid = !value.is_empty()
+        && value.split('.').all(|label| {
+            is_label(label.strip_prefix('_').unwrap_or(label))
+                || ends_ok(label, lower_alnum, |byte| byte == b'-' || byte == b'_')
+        });
+    if !is_valid {
         errs.push(DNS1123_SUBDOMAIN_UNDERSCORE.into());
     }
     errs
@@ -119,7 +122,7 @@ pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
 }
 
 fn is_qualified_part(value: &str) -> bool {
-    ends_ok(value, |c| c.is_ascii_alphanumeric(), |c| matches!(c, b'-' | b'_' | b'.'))
+    ends_ok(value, |byte| byte.is_ascii_alphanumeric(), |byte| matches!(byte, b'-' | b'_' | b'.'))
 }
 
 /// `[prefix/]name`, the form of label and annotation keys.
@@ -132,7 +135,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
             if prefix.is_empty() {
                 errs.push("prefix part must be non-empty".into());
             } else {
-                errs.extend(dns1123_subdomain(prefix).into_iter().map(|e| format!("prefix part {e}")));
+                errs.extend(dns1123_subdomain(prefix).into_iter().map(|problem| format!("prefix part {problem}")));
             }
             *name
         }
@@ -170,8 +173,8 @@ pub fn label_value(value: &str) -> Vec<String> {
 
 /// The name of an environment variable: printable ASCII without `=`.
 pub fn env_var_name(value: &str) -> Vec<String> {
-    let ok = !value.is_empty() && value.bytes().all(|c| (0x20..=0x7e).contains(&c) && c != b'=');
-    if ok { Vec::new() } else { vec![ENV_VAR.into()] }
+    let is_valid = !value.is_empty() && value.bytes().all(|byte| (0x20..=0x7e).contains(&byte) && byte != b'=');
+    if is_valid { Vec::new() } else { vec![ENV_VAR.into()] }
 }
 
 /// A key of a ConfigMap or a Secret, which may become a file name.
@@ -180,7 +183,8 @@ pub fn config_map_key(value: &str) -> Vec<String> {
     if value.len() > DNS1123_SUBDOMAIN_MAX {
         errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
-    if value.is_empty() || !value.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_' | b'.')) {
+    if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
+    {
         errs.push(CONFIG_MAP_KEY.into());
     }
     match value {
@@ -193,9 +197,9 @@ pub fn config_map_key(value: &str) -> Vec<String> {
 }
 
 pub fn c_identifier(value: &str) -> Vec<String> {
-    let ok = value.bytes().next().is_some_and(|c| c.is_ascii_alphabetic() || c == b'_')
-        && value.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
-    if ok { Vec::new() } else { vec![C_IDENTIFIER.into()] }
+    let is_valid = value.bytes().next().is_some_and(|byte| byte.is_ascii_alphabetic() || byte == b'_')
+        && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_valid { Vec::new() } else { vec![C_IDENTIFIER.into()] }
 }
 
 /// A port's name (RFC 6335 with Kubernetes' limits): at most 15 of `a-z0-9-`, at least one letter.
@@ -204,10 +208,10 @@ pub fn port_name(value: &str) -> Vec<String> {
     if value.len() > 15 {
         errs.push("must be no more than 15 characters".to_string());
     }
-    if !value.bytes().all(|c| lower_alnum(c) || c == b'-') {
+    if !value.bytes().all(|byte| lower_alnum(byte) || byte == b'-') {
         errs.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
     }
-    if !value.bytes().any(|c| c.is_ascii_lowercase()) {
+    if !value.bytes().any(|byte| byte.is_ascii_lowercase()) {
         errs.push("must contain at least one letter (a-z)".into());
     }
     if value.contains("--") {
@@ -228,7 +232,11 @@ pub fn port_number(port: i64) -> Vec<String> {
 pub fn path_segment(value: &str) -> Vec<String> {
     match value {
         "." | ".." => vec![format!("may not be '{value}'")],
-        _ => ["/", "%"].iter().filter(|c| value.contains(**c)).map(|c| format!("may not contain '{c}'")).collect(),
+        _ => ["/", "%"]
+            .iter()
+            .filter(|forbidden| value.contains(**forbidden))
+            .map(|forbidden| format!("may not contain '{forbidden}'"))
+            .collect(),
     }
 }
 
@@ -247,8 +255,8 @@ pub fn mask_trailing_dash(value: &str) -> String {
 
 /// An HTTP header name.
 pub fn http_header_name(value: &str) -> Vec<String> {
-    let ok = !value.is_empty() && value.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
-    if ok {
+    let is_valid = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    if is_valid {
         return Vec::new();
     }
     vec!["a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')".into()]
@@ -256,12 +264,13 @@ pub fn http_header_name(value: &str) -> Vec<String> {
 
 /// A domain-prefixed path, such as a controller name.
 pub fn domain_prefixed_path(value: &str) -> Vec<String> {
-    let Some((domain, path)) = value.split_once('/').filter(|(d, p)| !d.is_empty() && !p.is_empty()) else {
+    let Some((domain, path)) = value.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
         return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
     };
     let mut errs = dns1123_subdomain(domain);
-    let segment = |c: u8| c.is_ascii_alphanumeric() || b"/:@%_.~!$&'()*+,;=-".contains(&c);
-    if !path.bytes().all(segment) {
+    let is_path_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"/:@%_.~!$&'()*+,;=-".contains(&byte);
+    if !path.bytes().all(is_path_byte) {
         errs.push("Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')".into());
     }
     errs
