@@ -47,21 +47,23 @@ pub struct ObjectUpdate {
 
 /// The messages that carry these objects: at least one, and exactly one unless `chunked`.
 pub fn messages(revision: u64, objects: &[Arc<Encoded>], complete: bool, chunked: bool) -> Vec<Objects> {
-    let mut all = vec![Objects { revision, objects: Vec::new(), snapshot: complete, more: false }];
+    let mut batches = vec![Objects { revision, objects: Vec::new(), snapshot: complete, more: false }];
     let mut size = 0;
     for object in objects {
         if chunked && size >= CHUNK_BYTES {
-            all.push(all[0].clone_empty());
+            batches.push(batches[0].clone_empty());
             size = 0;
         }
         size += object.wire.len();
-        if let Some(last) = all.last_mut() {
+        if let Some(last) = batches.last_mut() {
             last.objects.push(object.wire.clone());
         }
     }
-    let last = all.len() - 1;
-    all[..last].iter_mut().for_each(|message| message.more = true);
-    all
+    let last = batches.len() - 1;
+    for message in &mut batches[..last] {
+        message.more = true;
+    }
+    batches
 }
 
 impl Objects {

@@ -31,13 +31,13 @@ pub const FAST_KEEPALIVE: Duration = Duration::from_secs(1);
 pub const SLOW_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Creates a channel that connects to `addr` (`host:port`) on first use.
-pub fn channel(addr: &str, ca: &str, own: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
-    with_trust(addr, &Trust::new(ca)?, own)
+pub fn channel(addr: &str, ca: &str, identity: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
+    with_trust(addr, &Trust::new(ca)?, identity)
 }
 
 /// Like [`channel`], with a CA bundle that can be replaced at runtime.
-pub fn with_trust(addr: &str, trust: &Trust, own: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
-    with_tls(addr, skiff_identity::client_with(trust, own)?, FAST_KEEPALIVE)
+pub fn with_trust(addr: &str, trust: &Trust, identity: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
+    with_tls(addr, skiff_identity::client_with(trust, identity)?, FAST_KEEPALIVE)
 }
 
 /// Like [`channel`], with any TLS configuration.
@@ -130,7 +130,8 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
         return Ok(address.to_string());
     }
 
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_name = !host.is_empty()
+        && host.chars().all(|character| character.is_ascii_alphanumeric() || "-._".contains(character));
     is_name.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
 }
 

@@ -34,7 +34,8 @@ pub struct KnownServers {
 impl KnownServers {
     /// The file's name includes the origin, because a restored copy of a cluster has the same CA.
     pub fn load(origin: Server, ca_hash: &str) -> KnownServers {
-        let name = format!("{}-{ca_hash}", origin.host).replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+        let name = format!("{}-{ca_hash}", origin.host)
+            .replace(|character: char| !character.is_ascii_alphanumeric() && character != '.', "-");
         let file = cache_dir().map(|dir| dir.join("skiff/servers").join(name));
         let text = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
 
@@ -71,7 +72,8 @@ impl KnownServers {
         // Except on a server, a loopback address is a tunnel or a local cluster, whose addresses mean nothing here.
         let is_loopback = self.origin.host.starts_with("localhost:")
             || self.origin.host.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-        let is_own = |host: &String| host.parse::<SocketAddr>().is_ok_and(|own| UdpSocket::bind((own.ip(), 0)).is_ok());
+        let is_own =
+            |host: &String| host.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_routed = !is_loopback || cluster.servers.iter().any(is_own);
         let has_choice = cluster.servers.len() > 1 || cluster.virtual_ip.is_some();
 

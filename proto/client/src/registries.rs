@@ -68,13 +68,13 @@ impl PullArgs {
 
     /// Converts the flags back to arguments for a child process.
     pub fn arguments(&self) -> Vec<String> {
-        let mut all = self.hosts.arguments();
-        all.extend(self.layer_port.map(|port| format!("--layer-port={port}")));
+        let mut arguments = self.hosts.arguments();
+        arguments.extend(self.layer_port.map(|port| format!("--layer-port={port}")));
         if let Some((config, bin_dir)) = self.providers() {
-            all.push(format!("--image-credential-provider-config={}", config.display()));
-            all.push(format!("--image-credential-provider-bin-dir={}", bin_dir.display()));
+            arguments.push(format!("--image-credential-provider-config={}", config.display()));
+            arguments.push(format!("--image-credential-provider-bin-dir={}", bin_dir.display()));
         }
-        all
+        arguments
     }
 
     fn providers(&self) -> Option<(&PathBuf, &PathBuf)> {

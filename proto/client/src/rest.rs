@@ -41,12 +41,12 @@ fn base64_of(text: &str) -> String {
 }
 
 /// Builds a kubeconfig (JSON, which is valid YAML) for one server and one client certificate.
-pub fn kubeconfig(server: &str, ca: &str, own: &CertPair) -> String {
+pub fn kubeconfig(server: &str, ca: &str, identity: &CertPair) -> String {
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "skiff",
         "clusters": [{"name": "skiff", "cluster": {"server": server, "certificate-authority-data": base64_of(ca)}}],
         "users": [{"name": "admin", "user": {
-            "client-certificate-data": base64_of(&own.certificate), "client-key-data": base64_of(&own.key)}}],
+            "client-certificate-data": base64_of(&identity.certificate), "client-key-data": base64_of(&identity.key)}}],
         "contexts": [{"name": "skiff", "context": {"cluster": "skiff", "user": "admin", "namespace": "default"}}],
     });
     let mut text = skiff_json::to_string_pretty(&config).unwrap_or_default();
@@ -79,19 +79,20 @@ impl ConfigSource {
             return files::read_list(&list);
         }
         let has_context = |path: &Path| {
-            let has = |name: &String| ConfigFile::read(path).is_ok_and(|file| file.has_context(name));
-            self.context.as_ref().is_none_or(has)
+            let has_context = |name: &String| ConfigFile::read(path).is_ok_and(|file| file.has_context(name));
+            self.context.as_ref().is_none_or(has_context)
         };
-        let own = [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), "/var/lib/skiff/server/admin.kubeconfig".into()];
+        let local_paths =
+            [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), "/var/lib/skiff/server/admin.kubeconfig".into()];
         let users = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
 
         // A file in a folder of root is chosen only for its error, if the user has none.
-        let hidden = own.iter().rfind(|path| path.try_exists().is_err() && !users.exists()).cloned();
-        let mut own = own.into_iter().filter(|path| path.exists());
+        let hidden = local_paths.iter().rfind(|path| path.try_exists().is_err() && !users.exists()).cloned();
+        let mut local_paths = local_paths.into_iter().filter(|path| path.exists());
         // Any other context may be another cluster than the one that the user has just started.
         let is_merged = || ConfigFile::read(&users).is_ok_and(|file| file.current_context() == Some(LOCAL_CONTEXT));
         let is_replaced = |path: &Path| std::fs::File::open(path).is_err() && is_merged();
-        let path = own.find(|path| !users.exists() || (has_context(path) && !is_replaced(path)));
+        let path = local_paths.find(|path| !users.exists() || (has_context(path) && !is_replaced(path)));
         let fallback = self.fallback.clone().filter(|path| path.exists() && !users.exists());
         Ok(vec![ConfigFile::read(&path.or(fallback).or(hidden).unwrap_or(users))?])
     }
@@ -151,15 +152,15 @@ impl Api {
         // As in kubectl, credentials are never sent without TLS.
         let credentials = if server.is_plain { Default::default() } else { user::credentials(&user, &cluster)? };
         let user::Credentials { token, certificate } = credentials;
-        let own = certificate.clone().map(ReloadableCert::new).transpose();
-        let own = own.map_err(|error| user.error("client-certificate and client-key", error))?;
+        let identity = certificate.clone().map(ReloadableCert::new).transpose();
+        let identity = identity.map_err(|error| user.error("client-certificate and client-key", error))?;
         Ok(Api {
             server,
             known: None,
-            tls: Arc::new(server::tls(&cluster, ca.as_deref(), own.as_ref())?),
+            tls: Arc::new(server::tls(&cluster, ca.as_deref(), identity.as_ref())?),
             token,
             impersonation: impersonation_headers(&user.value),
-            certificate: certificate.map(|own| own.certificate),
+            certificate: certificate.map(|pair| pair.certificate),
             ca: ca.unwrap_or_default(),
             namespace: context.text("namespace").unwrap_or_else(|| "default".into()),
         })

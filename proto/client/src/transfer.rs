@@ -19,14 +19,14 @@ const MAX_CHUNKS_IN_FLIGHT: usize = 4;
 
 /// Streams the output of `write` as chunks. Stops early if the receiver is dropped.
 fn chunks(
-    what: String,
+    description: String,
     write: impl FnOnce(&mut dyn Write) -> skiff_runtime::Result<()> + Send + 'static,
 ) -> mpsc::Receiver<pb::ImageChunk> {
     let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
     tokio::task::spawn_blocking(move || {
         let mut writer = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter { send });
-        if let Err(e) = write(&mut writer) {
-            tracing::warn!("sending image {what}: {e}");
+        if let Err(error) = write(&mut writer) {
+            tracing::warn!("sending image {description}: {error}");
         }
     });
     receive

@@ -81,10 +81,10 @@ pub async fn undo<T>(method: &str, call: impl Future<Output = Result<Response<T>
 /// A gRPC channel over an existing connection, which does not reconnect.
 pub fn channel_over(connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Channel {
     let mut connection = Some(TokioIo::new(connection));
-    let once = tower::service_fn(move |_: Uri| {
+    let connector = tower::service_fn(move |_: Uri| {
         std::future::ready(connection.take().ok_or_else(|| std::io::Error::other("the driver closed the connection")))
     });
-    Endpoint::from_static("http://localhost").connect_with_connector_lazy(once)
+    Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector)
 }
 
 /// Connects to a socket through its directory's descriptor, because the full path may exceed the address limit

@@ -55,9 +55,9 @@ impl<'a> CsiVolume<'a> {
 
     /// Whether several nodes may attach it at once.
     pub fn is_multi_node(self) -> bool {
-        let has = |mode: &str| self.spec.access_modes.iter().flatten().any(|listed| listed == mode);
+        let has_mode = |mode: &str| self.spec.access_modes.iter().flatten().any(|listed| listed == mode);
         // Consistent with [`capability`]: a single-writer volume is exclusive to one node.
-        has("ReadWriteMany") || has("ReadOnlyMany") && !has("ReadWriteOnce")
+        has_mode("ReadWriteMany") || has_mode("ReadOnlyMany") && !has_mode("ReadWriteOnce")
     }
 
     pub fn capability(self) -> VolumeCapability {
@@ -77,14 +77,14 @@ pub fn is_block(spec: &PersistentVolumeSpec) -> bool {
 
 /// The CSI capability for a volume's most permissive access mode.
 pub fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> VolumeCapability {
-    let has = |mode: &str| spec.access_modes.iter().flatten().any(|listed| listed == mode);
+    let has_mode = |mode: &str| spec.access_modes.iter().flatten().any(|listed| listed == mode);
     let modes = [
         ("ReadWriteMany", MULTI_NODE_MULTI_WRITER),
         ("ReadWriteOnce", SINGLE_NODE_MULTI_WRITER),
         ("ReadWriteOncePod", SINGLE_NODE_SINGLE_WRITER),
         ("ReadOnlyMany", MULTI_NODE_READER_ONLY),
     ];
-    let number = modes.into_iter().find(|(mode, _)| has(mode)).map_or(SINGLE_NODE_WRITER, |(_, number)| number);
+    let number = modes.into_iter().find(|(mode, _)| has_mode(mode)).map_or(SINGLE_NODE_WRITER, |(_, number)| number);
 
     let mount = MountVolume {
         fs_type: fs_type.unwrap_or_default().into(),
@@ -125,11 +125,11 @@ pub fn string_map(object: &Value) -> StringMap {
 /// # Errors
 /// A value is not UTF-8, which CSI cannot carry.
 pub fn secrets(secret: &Value) -> Result<StringMap, InvalidSecret> {
-    let plain = |(key, value): (String, String)| match String::from_utf8(base64::decode(&value).unwrap_or_default()) {
+    let decode = |(key, value): (String, String)| match String::from_utf8(base64::decode(&value).unwrap_or_default()) {
         Ok(text) => Ok((key, text)),
         Err(_) => Err(format!("the key {key:?} of the Secret {} is not UTF-8", secret["metadata"]["name"])),
     };
-    Ok(string_map(&secret["data"]).into_iter().map(plain).collect::<Result<_, String>>()?)
+    Ok(string_map(&secret["data"]).into_iter().map(decode).collect::<Result<_, String>>()?)
 }
 
 /// SHA-256 of the parts together, in hexadecimal.

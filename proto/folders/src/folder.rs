@@ -39,8 +39,8 @@ impl Folder {
 
     /// Whether a user means this folder by `NAMESPACE:PATH` or its ID.
     pub fn has_name(&self, name: &str) -> bool {
-        let own = Path::new(&self.path);
-        let is_same = |(namespace, path): (&str, &str)| namespace == self.namespace && Path::new(path) == own;
+        let folder = Path::new(&self.path);
+        let is_same = |(namespace, path): (&str, &str)| namespace == self.namespace && Path::new(path) == folder;
         name == self.id() || name.split_once(':').is_some_and(is_same)
     }
 }

@@ -40,7 +40,7 @@ pub fn may_hold_data(path: &Path) -> bool {
 }
 
 fn no_backup(metadata: &ObjectMeta) -> &str {
-    metadata.annotations.as_ref().and_then(|all| all.get(NO_BACKUP)).map_or("", |value| value.trim())
+    metadata.annotations.as_ref().and_then(|annotations| annotations.get(NO_BACKUP)).map_or("", |value| value.trim())
 }
 
 /// Whether an object has [`NO_BACKUP`] for all of its data.

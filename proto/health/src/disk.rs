@@ -149,15 +149,15 @@ struct Progress {
 
 impl Progress {
     fn record(&mut self, now: Counters, uptime: Duration) -> Option<DiskFault> {
-        let (then, before) = *self.before.get_or_insert((uptime, now));
-        let elapsed_ms = uptime.saturating_sub(then).as_millis() as u64;
+        let (previous_uptime, before) = *self.before.get_or_insert((uptime, now));
+        let elapsed_ms = uptime.saturating_sub(previous_uptime).as_millis() as u64;
         if elapsed_ms < SAMPLE_MIN_MS {
             return self.fault;
         }
         self.before = Some((uptime, now));
 
         let requests = now.requests.saturating_sub(before.requests);
-        let waited_before = self.waiting_since.or((before.in_flight > 0).then_some(then));
+        let waited_before = self.waiting_since.or((before.in_flight > 0).then_some(previous_uptime));
         let since = waited_before.filter(|_| requests == 0).unwrap_or(uptime);
         self.waiting_since = (now.in_flight > 0).then_some(since);
 

@@ -11,12 +11,12 @@ pub fn duration(seconds: u64) -> String {
 }
 
 /// The first names of a list, and the number of the others.
-pub fn names<'n>(all: impl IntoIterator<Item = &'n str>) -> String {
+pub fn names<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
     const LISTED_MAX: usize = 5;
 
-    let all: Vec<_> = all.into_iter().collect();
-    match all.split_at_checked(LISTED_MAX) {
+    let names: Vec<_> = names.into_iter().collect();
+    match names.split_at_checked(LISTED_MAX) {
         Some((listed, others @ [_, ..])) => format!("{} and {} more", listed.join(", "), others.len()),
-        _ => all.join(", "),
+        _ => names.join(", "),
     }
 }

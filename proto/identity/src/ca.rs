@@ -104,7 +104,9 @@ impl Ca {
         let is_ours = |pem: &String| {
             let parsed = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok();
             let certificate = parsed.as_ref().and_then(|(_, pem)| pem.parse_x509().ok());
-            certificate.is_some_and(|c| c.public_key().subject_public_key.data.as_ref() == key.public_key_raw())
+            certificate.is_some_and(|certificate| {
+                certificate.public_key().subject_public_key.data.as_ref() == key.public_key_raw()
+            })
         };
         let certificate = split_certificates(&pair.certificate).into_iter().find(is_ours).ok_or(Error::KeyMismatch)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
@@ -248,7 +250,7 @@ pub fn certificate_key_hash(der: &[u8]) -> Option<String> {
 /// The hash of a certificate (the first in `pem`).
 pub fn hash(pem: &str) -> Result<String, Error> {
     use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| Error::Pem(e.to_string()))?;
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| Error::Pem(error.to_string()))?;
     Ok(hex::encode(Sha256::digest(&der)))
 }
 
@@ -267,9 +269,12 @@ pub fn issuer_hash(pem: &str) -> Option<String> {
 /// A short fingerprint of the trusted CAs and the issuer of the presented certificate, for comparing trust state
 /// between machines.
 pub fn trust_fingerprint(trusted: &str, shown: &str) -> String {
-    let trusted: Vec<_> =
-        split_certificates(trusted).iter().filter_map(|pem| hash(pem).ok()).map(|h| h[..16].to_owned()).collect();
-    let shown = issuer_hash(shown).map_or_else(|| "nobody".to_owned(), |h| h[..16].to_owned());
+    let trusted: Vec<_> = split_certificates(trusted)
+        .iter()
+        .filter_map(|pem| hash(pem).ok())
+        .map(|digest| digest[..16].to_owned())
+        .collect();
+    let shown = issuer_hash(shown).map_or_else(|| "nobody".to_owned(), |digest| digest[..16].to_owned());
     format!("{}/{shown}", trusted.join("+"))
 }
 

@@ -19,11 +19,13 @@ pub fn provider() -> Arc<CryptoProvider> {
 }
 
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|e| Error::Pem(e.to_string()))
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(|error| Error::Pem(error.to_string()))
 }
 
 pub(crate) fn key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| Error::Pem(e.to_string()))
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| Error::Pem(error.to_string()))
 }
 
 pub(crate) fn roots(ca: &str) -> Result<Arc<RootCertStore>, Error> {

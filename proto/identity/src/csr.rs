@@ -61,8 +61,8 @@ impl Request {
 
         let mut names = Vec::new();
         for extension in read.requested_extensions().into_iter().flatten() {
-            if let ParsedExtension::SubjectAlternativeName(all) = extension {
-                for name in &all.general_names {
+            if let ParsedExtension::SubjectAlternativeName(alternative_names) = extension {
+                for name in &alternative_names.general_names {
                     names.extend(alternative_name(name)?);
                 }
             }

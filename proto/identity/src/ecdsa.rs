@@ -12,7 +12,7 @@ type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 /// Ring's algorithms, followed by those of this file.
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let ring = rustls::crypto::ring::default_provider().signature_verification_algorithms;
-    let all = [ring.all, WITH_SHA512, &[P521_SHA256, P521_SHA384]].concat();
+    let algorithms = [ring.all, WITH_SHA512, &[P521_SHA256, P521_SHA384]].concat();
 
     // TLS 1.3 uses only a scheme's first algorithm. In TLS 1.2, a scheme leaves the curve open.
     let mut mapping = ring.mapping.to_vec();
@@ -26,7 +26,7 @@ pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
     }
     mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, WITH_SHA512));
 
-    WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
+    WebPkiSupportedAlgorithms { all: algorithms.leak(), mapping: mapping.leak() }
 });
 
 const P521_SHA256: Algorithm = &Ecdsa(Curve::P521, Hash::Sha256);

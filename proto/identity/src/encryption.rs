@@ -131,7 +131,7 @@ impl EncryptionKeys {
     pub fn parse(text: &str) -> Result<EncryptionKeys, Error> {
         // Omit the parser's message, which could quote key material.
         let keys: EncryptionKeys = skiff_json::from_str(text)
-            .map_err(|e| Error::EncryptionKeys(format!("the key file is malformed at line {}", e.line())))?;
+            .map_err(|error| Error::EncryptionKeys(format!("the key file is malformed at line {}", error.line())))?;
         match keys.current {
             Some(id) if !keys.contains(id) => {
                 Err(Error::EncryptionKeys(format!("the current key {id} is missing from the key list")))

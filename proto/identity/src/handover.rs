@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 const PURPOSE: &[u8] = b"skiff: a sealing key is handed over";
 
-fn failed(what: &str) -> Error {
-    Error::EncryptionKeys(format!("key transfer failed: {what}"))
+fn transfer_error(reason: &str) -> Error {
+    Error::EncryptionKeys(format!("key transfer failed: {reason}"))
 }
 
 /// The private half of a key request, valid for one response.
@@ -37,21 +37,22 @@ pub struct KeyResponse {
 
 fn pair() -> Result<(EphemeralPrivateKey, Vec<u8>), Error> {
     let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new())
-        .map_err(|_| failed("the random number generator failed"))?;
-    let public = private.compute_public_key().map_err(|_| failed("cannot compute the public key"))?.as_ref().to_vec();
+        .map_err(|_| transfer_error("the random number generator failed"))?;
+    let public =
+        private.compute_public_key().map_err(|_| transfer_error("cannot compute the public key"))?.as_ref().to_vec();
     Ok((private, public))
 }
 
 /// The single-use cipher that both sides derive.
-fn cipher(private: EphemeralPrivateKey, theirs: &[u8], to: &[u8], from: &[u8]) -> Result<LessSafeKey, Error> {
-    let theirs = UnparsedPublicKey::new(&X25519, theirs);
-    let agreed = agree_ephemeral(private, &theirs, |shared| {
+fn cipher(private: EphemeralPrivateKey, peer_key: &[u8], to: &[u8], from: &[u8]) -> Result<LessSafeKey, Error> {
+    let peer_key = UnparsedPublicKey::new(&X25519, peer_key);
+    let agreed = agree_ephemeral(private, &peer_key, |shared| {
         let secret = Salt::new(HKDF_SHA256, PURPOSE).extract(shared);
         let bound = [to, from];
         let key = secret.expand(&bound, &AES_256_GCM).map(UnboundKey::from);
         key.map(LessSafeKey::new)
     });
-    agreed.ok().and_then(Result::ok).ok_or_else(|| failed("the peer's public key is invalid"))
+    agreed.ok().and_then(Result::ok).ok_or_else(|| transfer_error("the peer's public key is invalid"))
 }
 
 /// A fixed nonce is safe, because each cipher encrypts only one value.
@@ -79,9 +80,15 @@ impl KeyRequest {
         let cipher = cipher(self.private, &response.from, &self.public, &response.from)?;
         let mut sealed = response.sealed.clone();
         let opened = cipher.open_in_place(nonce(), Aad::from(PURPOSE), &mut sealed);
-        let text = opened.map_err(|_| failed("cannot decrypt the response: it is for another server, or corrupt"))?;
-        let key: EncryptionKey = skiff_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
-        if key.id == response.id { Ok(key) } else { Err(failed("the response contains a different key than it names")) }
+        let text =
+            opened.map_err(|_| transfer_error("cannot decrypt the response: it is for another server, or corrupt"))?;
+        let key: EncryptionKey =
+            skiff_json::from_slice(text).map_err(|_| transfer_error("the response contains no key"))?;
+        if key.id == response.id {
+            Ok(key)
+        } else {
+            Err(transfer_error("the response contains a different key than it names"))
+        }
     }
 }
 
@@ -92,9 +99,9 @@ impl KeyRequest {
 pub fn respond(key: &EncryptionKey, to: &[u8]) -> Result<KeyResponse, Error> {
     let (private, from) = pair()?;
     let cipher = cipher(private, to, to, &from)?;
-    let mut sealed = skiff_json::to_vec(key).map_err(|_| failed("cannot serialize the key"))?;
+    let mut sealed = skiff_json::to_vec(key).map_err(|_| transfer_error("cannot serialize the key"))?;
     let done = cipher.seal_in_place_append_tag(nonce(), Aad::from(PURPOSE), &mut sealed);
-    done.map_err(|_| failed("cannot encrypt the key"))?;
+    done.map_err(|_| transfer_error("cannot encrypt the key"))?;
     Ok(KeyResponse { id: key.id, to: to.to_vec(), from, sealed })
 }
 

@@ -63,15 +63,15 @@ impl Kubeconfig {
 }
 
 /// The entry with a name, or the only entry if no name is given.
-fn entry(config: &Value, list: &str, what: &str, name: &Value) -> anyhow::Result<Value> {
+fn entry(config: &Value, list: &str, section: &str, name: &Value) -> anyhow::Result<Value> {
     let entries = config[list].as_array().map(Vec::as_slice).unwrap_or_default();
     match (name.as_str().filter(|name| !name.is_empty()), entries) {
         (None, []) => Ok(Value::Null),
-        (None, [only]) => Ok(only[what].clone()),
+        (None, [entry]) => Ok(entry[section].clone()),
         (None, _) => bail!("{list} has several entries, and current-context is not set"),
         (Some(name), _) => {
             let found = entries.iter().find(|entry| entry["name"] == name);
-            found.map(|entry| entry[what].clone()).with_context(|| format!("{list} has no {name:?}"))
+            found.map(|entry| entry[section].clone()).with_context(|| format!("{list} has no {name:?}"))
         }
     }
 }

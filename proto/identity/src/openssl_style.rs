@@ -95,7 +95,7 @@ pub(crate) fn verify_handshake(
     }
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
     let is_valid = of_scheme
-        .flat_map(|(_, all)| all.iter())
+        .flat_map(|(_, algorithms)| algorithms.iter())
         .any(|algorithm| verifies(*algorithm, key, message, signature.signature()));
     if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
 }

@@ -20,43 +20,43 @@ use std::sync::Arc;
 
 /// A server configuration with optional client certificates from `ca`. Clients without one are authenticated by other
 /// means.
-pub fn server(ca: &str, own: &CertPair) -> Result<Arc<ServerConfig>, Error> {
-    server_with(&Trust::new(ca)?, &ReloadableCert::new(own.clone())?)
+pub fn server(ca: &str, identity: &CertPair) -> Result<Arc<ServerConfig>, Error> {
+    server_with(&Trust::new(ca)?, &ReloadableCert::new(identity.clone())?)
 }
 
 /// Like [`server`], with a certificate and CAs that can be replaced at run time.
-pub fn server_with(trust: &Trust, own: &ReloadableCert) -> Result<Arc<ServerConfig>, Error> {
+pub fn server_with(trust: &Trust, identity: &ReloadableCert) -> Result<Arc<ServerConfig>, Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(trust.clone()))
-        .with_cert_resolver(Arc::new(own.clone()));
+        .with_cert_resolver(Arc::new(identity.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// A client configuration that trusts `ca`, with an optional client certificate. The caller sets ALPN.
-pub fn client(ca: &str, own: Option<&CertPair>) -> Result<ClientConfig, Error> {
-    let own = own.map(|own| ReloadableCert::new(own.clone())).transpose()?;
-    client_with(&Trust::new(ca)?, own.as_ref())
+pub fn client(ca: &str, identity: Option<&CertPair>) -> Result<ClientConfig, Error> {
+    let identity = identity.map(|identity| ReloadableCert::new(identity.clone())).transpose()?;
+    client_with(&Trust::new(ca)?, identity.as_ref())
 }
 
 /// Like [`client`], with a certificate and CAs that can be replaced at run time.
-pub fn client_with(trust: &Trust, own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_by(Arc::new(trust.clone()), own)
+pub fn client_with(trust: &Trust, identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
+    client_by(Arc::new(trust.clone()), identity)
 }
 
 /// A client configuration that does not verify the server's certificate.
-pub fn insecure_client(own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_by(Arc::new(AcceptAnyCert::default()), own)
+pub fn insecure_client(identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
+    client_by(Arc::new(AcceptAnyCert::default()), identity)
 }
 
-fn client_by(verifier: Arc<dyn ServerCertVerifier>, own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
+fn client_by(verifier: Arc<dyn ServerCertVerifier>, identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    Ok(match own {
-        Some(own) => builder.with_client_cert_resolver(Arc::new(own.clone())),
+    Ok(match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(identity.clone())),
         None => builder.with_no_client_auth(),
     })
 }
@@ -105,13 +105,15 @@ impl ServerCertVerifier for HashVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let ours =
-            intermediates.iter().find(|c| hex::encode(Sha256::digest(c)) == self.ca_hash).ok_or_else(other_cluster)?;
+        let cluster_ca = intermediates
+            .iter()
+            .find(|certificate| hex::encode(Sha256::digest(certificate)) == self.ca_hash)
+            .ok_or_else(other_cluster)?;
         let mut roots = RootCertStore::empty();
-        roots.add(ours.clone().into_owned())?;
+        roots.add(cluster_ca.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
-            .map_err(|e| rustls::Error::General(e.to_string()))?;
+            .map_err(|error| rustls::Error::General(error.to_string()))?;
         verifier.verify_server_cert(end_entity, intermediates, &server_name(), ocsp, now)
     }
     fn verify_tls12_signature(

@@ -81,8 +81,8 @@ impl FromStr for Token {
             _ => return Err(invalid("its second part is neither `agent` nor `server`")),
         };
 
-        let is_plain = |s: &str| s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-        if ca_hash.len() != 64 || !ca_hash.bytes().all(|b| b.is_ascii_hexdigit()) {
+        let is_plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        if ca_hash.len() != 64 || !ca_hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(invalid("its CA hash is not 64 hexadecimal digits"));
         }
         if id.len() != 6 || secret.len() != 16 || !is_plain(id) || !is_plain(secret) {

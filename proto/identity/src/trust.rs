@@ -36,11 +36,12 @@ struct TrustedCas {
 
 impl TrustedCas {
     fn new(pem: &str) -> Result<TrustedCas, Error> {
-        let verifier = |e: &dyn std::fmt::Display| Error::Verifier(e.to_string());
+        let verifier = |error: &dyn std::fmt::Display| Error::Verifier(error.to_string());
         let roots = roots(pem)?;
         let mut names = Vec::new();
         for der in certificates(pem)? {
-            let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|e| Error::Pem(e.to_string()))?;
+            let (_, certificate) =
+                x509_parser::parse_x509_certificate(&der).map_err(|error| Error::Pem(error.to_string()))?;
             names.push(certificate.subject().as_raw().to_vec());
         }
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).allow_unauthenticated();
@@ -49,8 +50,8 @@ impl TrustedCas {
             pem: pem.to_owned(),
             names,
             certificates: certificates(pem)?,
-            clients: clients.build().map_err(|e| verifier(&e))?,
-            servers: servers.build().map_err(|e| verifier(&e))?,
+            clients: clients.build().map_err(|error| verifier(&error))?,
+            servers: servers.build().map_err(|error| verifier(&error))?,
         })
     }
 

@@ -32,7 +32,8 @@ impl<'a> ClaimTimes<'a> {
     /// The value of [`CLAIMED_AT`] for these claims; None if none is younger than the object.
     pub fn annotation<'n>(&self, claims: impl IntoIterator<Item = (&'n str, i64)>) -> Option<String> {
         let later = claims.into_iter().filter(|(_, at)| *at > self.created);
-        Some(later.map(|(name, at)| format!("{name}={at}")).collect::<Vec<_>>().join(",")).filter(|all| !all.is_empty())
+        Some(later.map(|(name, at)| format!("{name}={at}")).collect::<Vec<_>>().join(","))
+            .filter(|joined| !joined.is_empty())
     }
 }
 

@@ -85,7 +85,7 @@ impl Pattern {
         if shape.steps > STEPS_MAX {
             return Err(format!("it has more than {STEPS_MAX} steps with its repetitions expanded").into());
         }
-        parse(&anchored(text))?;
+        parse(&anchor(text))?;
         Ok(Pattern { text: text.into(), shape, compiled: Arc::default() })
     }
 
@@ -126,7 +126,7 @@ impl Pattern {
         }
 
         let compiled = self.compiled.get_or_init(|| {
-            let mut builder = RegexBuilder::new(&anchored(&self.text));
+            let mut builder = RegexBuilder::new(&anchor(&self.text));
             builder.unicode(false).size_limit(COMPILED_BYTES_MAX).dfa_size_limit(CACHE_BYTES_MAX).build().ok()
         });
         let regex = compiled.as_ref()?;
@@ -138,7 +138,7 @@ impl Pattern {
     }
 }
 
-fn anchored(text: &str) -> String {
+fn anchor(text: &str) -> String {
     format!(r"\A(?:{text})\z")
 }
 
@@ -160,7 +160,7 @@ fn extend_prefix(part: &Hir, prefix: &mut Vec<u8>) -> bool {
             return letter.is_some();
         }
         HirKind::Capture(group) => return extend_prefix(&group.sub, prefix),
-        HirKind::Concat(all) => return all.iter().all(|part| extend_prefix(part, prefix)),
+        HirKind::Concat(parts) => return parts.iter().all(|part| extend_prefix(part, prefix)),
         _ => return false,
     }
     true
@@ -177,7 +177,7 @@ fn steps(part: &Hir) -> usize {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
             steps(&repetition.sub).saturating_mul(times as usize).saturating_add(1)
         }
-        HirKind::Concat(all) | HirKind::Alternation(all) => all.iter().map(steps).fold(0, usize::saturating_add),
+        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().map(steps).fold(0, usize::saturating_add),
     }
 }
 

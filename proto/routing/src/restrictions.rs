@@ -126,16 +126,17 @@ pub fn is_harmless_snippet(key: &str, value: &str) -> bool {
 /// The scope that an annotation restricts, or `None` if it restricts nothing.
 pub fn scope(key: &str, value: &str) -> Option<Scope> {
     let (_, name) = key.split_once('/').filter(|_| is_of_controller(key))?;
-    let name: String = name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect();
-    let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
+    let name: String =
+        name.chars().filter(char::is_ascii_alphanumeric).map(|character| character.to_ascii_lowercase()).collect();
+    let contains_any = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
     match (name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
         ("scheme" | "routerentrypoints", listeners) => listeners.contains("internal").then_some(Scope::Paths),
         // Charts render these for a feature that is turned off.
         (_, "" | "false" | "off" | "none") => None,
-        _ if has(&HARMLESS) || is_harmless_snippet(key, value) => None,
-        (_, ranges) if has(&["whitelist", "allowlist", "inboundcidrs"]) && allows_all(ranges) => None,
-        _ if has(&FOR_HOSTS) => Some(Scope::Hosts),
-        _ => has(&FOR_PATHS).then_some(Scope::Paths),
+        _ if contains_any(&HARMLESS) || is_harmless_snippet(key, value) => None,
+        (_, ranges) if contains_any(&["whitelist", "allowlist", "inboundcidrs"]) && allows_all(ranges) => None,
+        _ if contains_any(&FOR_HOSTS) => Some(Scope::Hosts),
+        _ => contains_any(&FOR_PATHS).then_some(Scope::Paths),
     }
 }
 

@@ -35,12 +35,12 @@ pub fn is_harmless_for_nginx(snippet: &str) -> bool {
         [directive, ..] => is_listed(NGINX, directive),
         [] => true,
     };
-    directives(snippet).is_some_and(|all| all.iter().all(is_harmless))
+    directives(snippet).is_some_and(|parsed| parsed.iter().all(is_harmless))
 }
 
 /// The words of each directive, or `None` if the text has a block or is incomplete.
 fn directives(snippet: &str) -> Option<Vec<Vec<String>>> {
-    let mut all = Vec::new();
+    let mut directives = Vec::new();
     let mut words = Vec::new();
     let mut word = String::new();
     let mut quote = None;
@@ -64,14 +64,14 @@ fn directives(snippet: &str) -> Option<Vec<Vec<String>>> {
                     words.push(std::mem::take(&mut word));
                 }
                 if character == ';' {
-                    all.push(std::mem::take(&mut words));
+                    directives.push(std::mem::take(&mut words));
                 }
             }
             _ => word.push(character),
         }
     }
 
-    (quote.is_none() && word.is_empty() && words.is_empty()).then_some(all)
+    (quote.is_none() && word.is_empty() && words.is_empty()).then_some(directives)
 }
 
 pub fn is_harmless_for_haproxy(snippet: &str) -> bool {

@@ -66,14 +66,14 @@ impl ConfigFile {
     }
 
     pub fn has_context(&self, name: &str) -> bool {
-        self.entries("context").any(|(own, _)| own == name)
+        self.entries("context").any(|(entry_name, _)| entry_name == name)
     }
 
-    fn entries(&self, what: &'static str) -> impl Iterator<Item = (String, Entry)> {
-        self.value[format!("{what}s")].as_array().into_iter().flatten().map(move |entry| {
+    fn entries(&self, section: &'static str) -> impl Iterator<Item = (String, Entry)> {
+        self.value[format!("{section}s")].as_array().into_iter().flatten().map(move |entry| {
             let name = scalar(&entry["name"]).unwrap_or_default();
-            let label = format!("{what}s[{name:?}].{what}");
-            (name, Entry { file: self.path.clone(), label, value: entry[what].clone() })
+            let label = format!("{section}s[{name:?}].{section}");
+            (name, Entry { file: self.path.clone(), label, value: entry[section].clone() })
         })
     }
 }
@@ -106,10 +106,10 @@ pub fn select(files: &[ConfigFile], context: Option<&str>) -> anyhow::Result<Sel
         Some(name) => find(files, "context", Some(name.to_owned()), "--context")?,
         None => find(files, "context", current(), "current-context")?,
     };
-    let part = |what| {
+    let part = |section| {
         let field =
-            if context.label.is_empty() { "current-context".into() } else { format!("{}.{what}", context.label) };
-        find(files, what, context.text(what), &field)
+            if context.label.is_empty() { "current-context".into() } else { format!("{}.{section}", context.label) };
+        find(files, section, context.text(section), &field)
     };
     let cluster = part("cluster")?;
     ensure!(!cluster.label.is_empty(), "in the kubeconfig {}: clusters is empty", paths(files));
@@ -120,17 +120,19 @@ pub fn select(files: &[ConfigFile], context: Option<&str>) -> anyhow::Result<Sel
 }
 
 /// Returns the entry that `field` names, or the only entry if there is no name.
-fn find(files: &[ConfigFile], what: &'static str, name: Option<String>, field: &str) -> anyhow::Result<Entry> {
-    let mut all: Vec<_> = files.iter().flat_map(|file| file.entries(what)).collect();
-    let names = all.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+fn find(files: &[ConfigFile], section: &'static str, name: Option<String>, field: &str) -> anyhow::Result<Entry> {
+    let mut entries: Vec<_> = files.iter().flat_map(|file| file.entries(section)).collect();
+    let names = entries.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
     let about = format!("in the kubeconfig {}: {field}", paths(files));
     match name {
-        None if all.len() > 1 => bail!("{about} is not set; set it, or pass --context. The {what}s are: {names}"),
-        None => Ok(all.pop().unwrap_or_default().1),
-        Some(name) => match all.into_iter().find(|(own, _)| *own == name) {
+        None if entries.len() > 1 => {
+            bail!("{about} is not set; set it, or pass --context. The {section}s are: {names}")
+        }
+        None => Ok(entries.pop().unwrap_or_default().1),
+        Some(name) => match entries.into_iter().find(|(entry_name, _)| *entry_name == name) {
             Some((_, entry)) => Ok(entry),
-            None if names.is_empty() => bail!("{about} is {name:?}, but there are no {what}s"),
-            None => bail!("{about} is {name:?}, but the {what}s are: {names}"),
+            None if names.is_empty() => bail!("{about} is {name:?}, but there are no {section}s"),
+            None => bail!("{about} is {name:?}, but the {section}s are: {names}"),
         },
     }
 }

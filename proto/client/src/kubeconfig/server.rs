@@ -121,12 +121,16 @@ impl Server {
 }
 
 /// The TLS configuration of a cluster. Without a CA, the system's trust store applies.
-pub fn tls(cluster: &Entry, ca: Option<&str>, own: Option<&ReloadableCert>) -> anyhow::Result<rustls::ClientConfig> {
+pub fn tls(
+    cluster: &Entry,
+    ca: Option<&str>,
+    identity: Option<&ReloadableCert>,
+) -> anyhow::Result<rustls::ClientConfig> {
     let trust = match (ca, cluster.value["insecure-skip-tls-verify"] == true) {
         (Some(_), true) => {
             return Err(cluster.error("insecure-skip-tls-verify", "conflicts with certificate-authority; remove one"));
         }
-        (None, true) => return Ok(skiff_identity::insecure_client(own)?),
+        (None, true) => return Ok(skiff_identity::insecure_client(identity)?),
         (Some(ca), false) => Trust::new(ca).map_err(|error| cluster.error("certificate-authority", error))?,
         (None, false) => {
             let pem =
@@ -136,5 +140,5 @@ pub fn tls(cluster: &Entry, ca: Option<&str>, own: Option<&ReloadableCert>) -> a
             Trust::new(&system).map_err(|error| cluster.error("certificate-authority", cause(error)))?
         }
     };
-    Ok(skiff_identity::client_with(&trust, own)?)
+    Ok(skiff_identity::client_with(&trust, identity)?)
 }

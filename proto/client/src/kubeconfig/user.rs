@@ -53,10 +53,13 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
     let exec = &user.value["exec"];
     let name = scalar(&exec["command"]).context("command is not set")?;
     let version = scalar(&exec["apiVersion"]).context("apiVersion is not set")?;
-    let interactive = exec["interactiveMode"] != "Never" && std::io::stdin().is_terminal();
-    ensure!(interactive || exec["interactiveMode"] != "Always", "interactiveMode is Always, but stdin is no terminal");
+    let is_interactive = exec["interactiveMode"] != "Never" && std::io::stdin().is_terminal();
+    ensure!(
+        is_interactive || exec["interactiveMode"] != "Always",
+        "interactiveMode is Always, but stdin is no terminal"
+    );
 
-    let mut request = json!({"apiVersion": version, "kind": "ExecCredential", "spec": {"interactive": interactive}});
+    let mut request = json!({"apiVersion": version, "kind": "ExecCredential", "spec": {"interactive": is_interactive}});
     if exec["provideClusterInfo"] == true {
         request["spec"]["cluster"] = cluster_info(cluster)?;
     }
@@ -67,7 +70,7 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
         .args(list("args").map(text))
         .envs(list("env").map(|variable| (text(&variable["name"]), text(&variable["value"]))))
         .env("KUBERNETES_EXEC_INFO", request.to_string())
-        .stdin(if interactive { Stdio::inherit() } else { Stdio::null() })
+        .stdin(if is_interactive { Stdio::inherit() } else { Stdio::null() })
         .stderr(Stdio::inherit())
         .output();
     let output = match (output, scalar(&exec["installHint"])) {
@@ -100,8 +103,9 @@ fn cluster_info(cluster: &Entry) -> anyhow::Result<Value> {
         info["certificate-authority-data"] = base64::engine::general_purpose::STANDARD.encode(ca).into();
     }
     let mut extensions = cluster.value["extensions"].as_array().into_iter().flatten();
-    if let Some(own) = extensions.find(|extension| extension["name"] == "client.authentication.k8s.io/exec") {
-        info["config"] = own["extension"].clone();
+    if let Some(exec_extension) = extensions.find(|extension| extension["name"] == "client.authentication.k8s.io/exec")
+    {
+        info["config"] = exec_extension["extension"].clone();
     }
     Ok(info)
 }

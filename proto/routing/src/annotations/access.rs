@@ -85,8 +85,10 @@ impl BasicAuth {
     fn read(reader: &mut Reader<'_>, namespace: &str) -> Option<BasicAuth> {
         reader.get("auth-type", one_of(&["basic"]))?;
         let own_secret = |text: &str| match text.split_once('/') {
-            Some((of, _)) if of != namespace => Err("the Secret must be in the namespace of the Ingress".into()),
-            both => token(both.map_or(text, |(_, name)| name)),
+            Some((secret_namespace, _)) if secret_namespace != namespace => {
+                Err("the Secret must be in the namespace of the Ingress".into())
+            }
+            parts => token(parts.map_or(text, |(_, name)| name)),
         };
         let is_map = reader.get("auth-secret-type", one_of(&["auth-file", "auth-map"])) == Some(1);
         let realm = reader.get("auth-realm", |text| Ok(text.replace(char::is_control, " "))).unwrap_or_default();
@@ -146,7 +148,8 @@ impl AuthUrl {
             None => (authority, if is_tls { 443 } else { 80 }),
         };
         let is_own = matches!(Template::parse(host)?.0[..], [Piece::Host | Piece::HostAndPort]);
-        let is_name = !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._[:]".contains(&b));
+        let is_name =
+            !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._[:]".contains(&byte));
         let is_valid = (is_own || is_name) && (is_tls || scheme == "http" || (is_own && scheme == "$scheme"));
         let host = (!is_own).then(|| host.trim_end_matches('.').to_ascii_lowercase());
         is_valid.then_some(AuthUrl { is_tls, host, port, path }).ok_or_else(invalid)

@@ -72,7 +72,7 @@ impl Canary {
             header: reader.get("canary-by-header", token),
             header_value: reader.get("canary-by-header-value", |text| Ok(text.to_owned())),
             header_pattern: reader
-                .get("canary-by-header-pattern", |text| anywhere(text).map_err(|why| why.to_string())),
+                .get("canary-by-header-pattern", |text| anywhere(text).map_err(|reason| reason.to_string())),
             cookie: reader.get("canary-by-cookie", token),
             weight: reader.get("canary-weight", number).unwrap_or(0),
             weight_total: reader.get("canary-weight-total", number).filter(|total| *total > 0).unwrap_or(100),

@@ -85,7 +85,9 @@ impl Settings {
         let target =
             reader.key(&format!("{NGINX}rewrite-target"), |text| Ok((text.to_owned(), Template::parse(text)?)));
         match target.clone() {
-            Some((text, to)) if template::is_url(&text) => drop(behavior.redirect.get_or_insert((302, to))),
+            Some((text, to)) if template::is_url(&text) => {
+                behavior.redirect.get_or_insert((302, to));
+            }
             other => behavior.rewrite = other.map(|(_, to)| to),
         }
 
@@ -131,7 +133,7 @@ impl Settings {
         let rest = if path_type == "Exact" { "" } else { ".*" };
         let pattern = || Pattern::new(path).and_then(|_| Pattern::new(&format!("(?is)(?:{path}){rest}")));
         let invalid =
-            |why| format!("path {} is not served: its regular expression is unsupported: {why}", quoted(path));
+            |reason| format!("path {} is not served: its regular expression is unsupported: {reason}", quoted(path));
         (self.use_regex || self.rewrites(path)).then(|| pattern().map_err(invalid))
     }
 

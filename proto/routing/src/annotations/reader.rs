@@ -27,8 +27,12 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Charts render empty values for features that are turned off, so those count as absent.
     pub fn new(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reader<'a> {
-        let all = annotations.into_iter().map(|(key, value)| (key, value.trim()));
-        Reader { unread: all.filter(|(_, value)| !value.is_empty()).collect(), ignored: Vec::new(), denial: None }
+        let annotations = annotations.into_iter().map(|(key, value)| (key, value.trim()));
+        Reader {
+            unread: annotations.filter(|(_, value)| !value.is_empty()).collect(),
+            ignored: Vec::new(),
+            denial: None,
+        }
     }
 
     /// Reads an annotation of ingress-nginx. A different value under the legacy prefix stays unread.
@@ -45,27 +49,27 @@ impl<'a> Reader<'a> {
     /// Reads an annotation by its full key. An invalid protection is a denial, and any other invalid value is ignored.
     pub fn key<T>(&mut self, key: &str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
         let value = self.unread.remove(key)?;
-        let invalid = |why: String| match restrictions::scope(key, value) {
-            Some(_) => self.deny(key, &why),
-            None => self.ignore(key, &why),
+        let invalid = |reason: String| match restrictions::scope(key, value) {
+            Some(_) => self.deny(key, &reason),
+            None => self.ignore(key, &reason),
         };
         parse(value).map_err(invalid).ok()
     }
 
     /// Ignores an annotation of ingress-nginx although its name suggests a protection.
-    pub fn skip(&mut self, name: &str, why: &str) {
+    pub fn skip(&mut self, name: &str, reason: &str) {
         if self.get(name, |_| Ok(())).is_some() {
-            self.ignore(&format!("{NGINX}{name}"), why);
+            self.ignore(&format!("{NGINX}{name}"), reason);
         }
     }
 
-    pub fn ignore(&mut self, key: &str, why: &str) {
-        self.ignored.push(format!("annotation {key} is ignored: {why}"));
+    pub fn ignore(&mut self, key: &str, reason: &str) {
+        self.ignored.push(format!("annotation {key} is ignored: {reason}"));
     }
 
-    pub fn deny(&mut self, key: &str, why: &str) {
+    pub fn deny(&mut self, key: &str, reason: &str) {
         let message =
-            format!("annotation {key} cannot be enforced, so requests for this Ingress's paths get 403: {why}");
+            format!("annotation {key} cannot be enforced, so requests for this Ingress's paths get 403: {reason}");
         self.denial.get_or_insert(Denial { scope: Scope::Paths, message });
     }
 

@@ -45,11 +45,14 @@ impl Template {
         let mut parts = text.split('$');
         let mut pieces = vec![Piece::Text(parts.next().unwrap_or_default().into())];
         for part in parts {
-            let end = match part.starts_with(|c: char| c.is_ascii_digit()) {
+            let end = match part.starts_with(|character: char| character.is_ascii_digit()) {
                 true => 1,
-                false => part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len()),
+                false => part
+                    .find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
+                    .unwrap_or(part.len()),
             };
-            let (name, rest) = part.strip_prefix('{').and_then(|all| all.split_once('}')).unwrap_or(part.split_at(end));
+            let (name, rest) =
+                part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or(part.split_at(end));
             let found = variable(name).ok_or_else(|| format!("Skiff has no variable {}", quoted(name)))?;
             pieces.extend([found, Piece::Text(rest.into())]);
         }
