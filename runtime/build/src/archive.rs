@@ -16,7 +16,7 @@ const XZ_KIB_MAX: u32 = 1 << 20;
 pub fn is_archive(file: &mut File) -> io::Result<bool> {
     let mut block = Vec::new();
     // A file that only starts with a compression magic number is an ordinary file.
-    let read = decompressed(file).and_then(|plain| plain.take(512).read_to_end(&mut block));
+    let read = decompressed(file).and_then(|reader| reader.take(512).read_to_end(&mut block));
     file.rewind()?;
     Ok(read.is_ok() && is_header(&block))
 }

@@ -29,7 +29,7 @@ const ARCHITECTURES: [&str; 6] = ["amd64", "arm64", "386", "ppc64le", "riscv64",
 #[derive(Debug, Clone, Default)]
 pub struct Arguments {
     /// `--build-arg`.
-    given: BTreeMap<String, String>,
+    overrides: BTreeMap<String, String>,
     /// Arguments declared before the first `FROM`, and the platform arguments.
     global: BTreeMap<String, String>,
     /// The Dockerfile's escape character.
@@ -38,7 +38,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// `target` is the target platform, such as `linux/arm64`.
-    pub fn new(given: BTreeMap<String, String>, target: &str, escape: char) -> Arguments {
+    pub fn new(overrides: BTreeMap<String, String>, target: &str, escape: char) -> Arguments {
         let mut global = BTreeMap::new();
         for (prefix, platform) in [("TARGET", target), ("BUILD", platform().as_str())] {
             let (os, architecture) = platform.split_once('/').unwrap_or((platform, ""));
@@ -46,9 +46,9 @@ impl Arguments {
             global.extend(parts.map(|(part, value)| (format!("{prefix}{part}"), value.to_owned())));
         }
         for (name, value) in &mut global {
-            *value = given.get(name).unwrap_or(value).clone();
+            *value = overrides.get(name).unwrap_or(value).clone();
         }
-        Arguments { given, global, escape }
+        Arguments { overrides, global, escape }
     }
 
     /// Sets `TARGETSTAGE`, the name of the stage to build.
@@ -81,8 +81,8 @@ impl Arguments {
         default: Option<&str>,
         known: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<Option<String>, String> {
-        if let Some(given) = self.given.get(name) {
-            return Ok(Some(given.clone()));
+        if let Some(value) = self.overrides.get(name) {
+            return Ok(Some(value.clone()));
         }
         match default {
             Some(default) => Expander::new(self.escape, known).word(default).map(Some),
@@ -98,8 +98,8 @@ impl Arguments {
     /// The proxy arguments that were passed. Each also sets its twin in the other case.
     pub fn proxies(&self) -> impl Iterator<Item = (&str, &str)> {
         PROXIES.iter().filter_map(|name| {
-            let twin = || self.given.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value);
-            Some((*name, self.given.get(*name).or_else(twin)?.as_str()))
+            let twin = || self.overrides.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+            Some((*name, self.overrides.get(*name).or_else(twin)?.as_str()))
         })
     }
 
@@ -114,7 +114,7 @@ impl Arguments {
         let known = |name: &&str| {
             PROXIES.contains(name) || *name == "SOURCE_DATE_EPOCH" || self.global.contains_key(*name) || declares(name)
         };
-        self.given.keys().map(String::as_str).filter(|name| !known(name)).collect()
+        self.overrides.keys().map(String::as_str).filter(|name| !known(name)).collect()
     }
 }
 
@@ -128,16 +128,16 @@ pub fn platform() -> String {
 /// # Errors
 /// Fails for a non-Linux platform, or for a variant that could be confused with other images of the same architecture.
 pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, String> {
-    let own = skiff_runtime::image::architecture();
+    let native = skiff_runtime::image::architecture();
     let lower = platform.to_ascii_lowercase();
     let wanted = match lower.strip_prefix("linux/").unwrap_or(&lower) {
-        "local" | "linux" => own,
+        "local" | "linux" => native,
         "arm64/v8" | "aarch64" => "arm64",
         "amd64/v1" | "x86_64" | "x86-64" => "amd64",
         "i386" => "386",
         other => other,
     };
-    let found = ARCHITECTURES.into_iter().chain([own]).find(|known| *known == wanted);
+    let found = ARCHITECTURES.into_iter().chain([native]).find(|known| *known == wanted);
     found.ok_or_else(|| {
         format!("the platform must be one of linux/{}; {platform} is not supported", ARCHITECTURES.join(", linux/"))
     })

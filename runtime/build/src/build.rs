@@ -124,12 +124,12 @@ pub async fn build(
         target,
         uncached,
         done: BTreeMap::new(),
-        made: Mutex::default(),
+        new_entries: Mutex::default(),
     };
 
     let result = build.stages().await;
     // Persist completed steps even after a failure.
-    let synced = builder.sync_cache(&mut build.made());
+    let synced = builder.sync_cache(&mut build.new_entries());
     let state = result?;
     synced?;
 
@@ -162,7 +162,7 @@ struct Build<'a, O> {
     /// Stages that are complete.
     done: BTreeMap<usize, StageState>,
     /// Cache entries that have not been synced to disk yet.
-    made: Mutex<Vec<(String, CacheEntry)>>,
+    new_entries: Mutex<Vec<(String, CacheEntry)>>,
 }
 
 impl<O: ImageSource> Build<'_, O> {
@@ -237,12 +237,12 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     fn label(&self, number: usize, stage: &Stage) -> Option<String> {
-        let alone = self.plan.stages.len() == 1;
-        stage.name.clone().or_else(|| (!alone).then(|| format!("stage-{number}")))
+        let is_single_stage = self.plan.stages.len() == 1;
+        stage.name.clone().or_else(|| (!is_single_stage).then(|| format!("stage-{number}")))
     }
 
-    fn report_step(&self, stage: Option<&str>, number: usize, of: usize, text: &str) {
-        self.progress.report(BuildEvent::Step { stage, number, of, text });
+    fn report_step(&self, stage: Option<&str>, number: usize, total: usize, text: &str) {
+        self.progress.report(BuildEvent::Step { stage, number, of: total, text });
     }
 
     /// Applies an instruction's filesystem changes. Returns the entry and whether it was a cache hit.
@@ -259,8 +259,8 @@ impl<O: ImageSource> Build<'_, O> {
         }
     }
 
-    fn made(&self) -> MutexGuard<'_, Vec<(String, CacheEntry)>> {
-        self.made.lock()
+    fn new_entries(&self) -> MutexGuard<'_, Vec<(String, CacheEntry)>> {
+        self.new_entries.lock()
     }
 
     /// Looks up a key in the cache.
@@ -269,7 +269,7 @@ impl<O: ImageSource> Build<'_, O> {
         let known = if is_uncached { None } else { self.builder.cache.get(key, self.builder.images()) }?;
         if known.boot.is_some() {
             // Another build created the entry and has not synced it.
-            self.made().push((key.to_owned(), known.clone()));
+            self.new_entries().push((key.to_owned(), known.clone()));
         }
         Some((known, true))
     }
@@ -281,7 +281,7 @@ impl<O: ImageSource> Build<'_, O> {
             jiff::Timestamp::from_second(self.options.source_date_epoch.unwrap_or(now)).unwrap_or_default().to_string();
         let entry = CacheEntry { layer, created, boot: Some(skiff_runtime::boot_id()) };
         self.builder.cache.put(&key, &entry)?;
-        self.made().push((key, entry.clone()));
+        self.new_entries().push((key, entry.clone()));
         Ok((entry, false))
     }
 
@@ -317,7 +317,7 @@ impl<O: ImageSource> Build<'_, O> {
         let from = layers.map_or_else(|| CopySource::Context(&self.context), CopySource::Layers);
         let store = self.builder.images();
         let selection = copy::select(store, copy, &from).await?;
-        if copy.from.is_none() && selection.chosen.is_empty() && selection.made.is_empty() {
+        if copy.from.is_none() && selection.chosen.is_empty() && selection.created.is_empty() {
             self.progress.report(BuildEvent::Warning(format!("no file matches {}", copy.sources.join(" "))));
         }
 
@@ -326,10 +326,12 @@ impl<O: ImageSource> Build<'_, O> {
         let mut key = CacheKey::new("copy", below, self.options.source_date_epoch);
         key.copy(copy);
         key.sources(&selection.chosen);
-        key.sources(&selection.made);
+        key.sources(&selection.created);
         if let CopySource::Layers(layers) = &from {
             key.layers(layers);
-            copy.sources.iter().for_each(|source| key.add(source.as_bytes()));
+            for source in &copy.sources {
+                key.add(source.as_bytes());
+            }
         }
         let key = key.finish();
         if let Some(known) = self.known(stage, &key) {
@@ -353,7 +355,9 @@ impl<O: ImageSource> Build<'_, O> {
 
         let mut key = CacheKey::new("run", &state.layers, self.options.source_date_epoch);
         key.step(step);
-        self.options.extra_hosts.lines().for_each(|line| key.add(line.as_bytes()));
+        for line in self.options.extra_hosts.lines() {
+            key.add(line.as_bytes());
+        }
         let mut mounts = Vec::new();
         for text in &step.mounts {
             let mount = mounts::read(text, &step.cwd).map_err(Error::new)?;

@@ -23,7 +23,7 @@ pub struct Builder {
     dir: PathBuf,
     runtime: Runtime,
     pub(crate) cache: Cache,
-    own: ProcessDir,
+    process_dir: ProcessDir,
 }
 
 impl Builder {
@@ -38,11 +38,12 @@ impl Builder {
         let places = dir.join("run");
         private::dir(&places).map_err(Error::io("make", &places))?;
         let clear = |left: &Path| Runtime::sweep(left).map_err(std::io::Error::other);
-        let own = ProcessDir::create_in(&places, clear).map_err(Error::io("create a working directory in", &places))?;
+        let process_dir =
+            ProcessDir::create_in(&places, clear).map_err(Error::io("create a working directory in", &places))?;
 
-        let name = own.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = process_dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let runtime = Runtime::open(RuntimeConfig {
-            state_dir: own.path().to_owned(),
+            state_dir: process_dir.path().to_owned(),
             image_dir: dir.join("images"),
             cgroup_parent: format!("/skiff-build-{name}"),
             insecure_registries: insecure.to_vec(),
@@ -53,7 +54,7 @@ impl Builder {
         let digests = dir.join("digests");
         fs::create_dir_all(&digests).map_err(Error::io("make", &digests))?;
 
-        Ok(Builder { dir, runtime, cache, own })
+        Ok(Builder { dir, runtime, cache, process_dir })
     }
 
     /// Returns the store of built and pulled images.
@@ -76,12 +77,12 @@ impl Builder {
     }
 
     /// Syncs new layers to disk and marks their cache entries as durable.
-    pub(crate) fn sync_cache(&self, made: &mut Vec<(String, CacheEntry)>) -> Result<()> {
-        if made.is_empty() {
+    pub(crate) fn sync_cache(&self, new_entries: &mut Vec<(String, CacheEntry)>) -> Result<()> {
+        if new_entries.is_empty() {
             return Ok(());
         }
         self.images().sync()?;
-        for (key, entry) in made.drain(..) {
+        for (key, entry) in new_entries.drain(..) {
             self.cache.put(&key, &CacheEntry { boot: None, ..entry })?;
         }
         Ok(())
@@ -94,12 +95,12 @@ impl Builder {
     pub fn prune(&self) -> Result<()> {
         let kept: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
         self.images().collect_except(&kept)?;
-        for context in unused(&self.digest_cache_dir())? {
+        for context in find_unused(&self.digest_cache_dir())? {
             // Losing it only causes the context to be hashed again.
             let _ = fs::remove_file(context);
         }
         for caches in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
-            for cache in unused(&caches.path())? {
+            for cache in find_unused(&caches.path())? {
                 let lock = File::open(&cache).map_err(Error::io("open", &cache))?;
                 if lock.try_lock().is_ok() {
                     skiff_runtime::remove_dir_all(&cache).map_err(Error::io("remove", &cache))?;
@@ -111,7 +112,7 @@ impl Builder {
 }
 
 /// Lists the entries of a directory that have been unused for too long.
-fn unused(dir: &Path) -> Result<Vec<PathBuf>> {
+fn find_unused(dir: &Path) -> Result<Vec<PathBuf>> {
     let is_old = |entry: &fs::DirEntry| {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CACHE_TTL))
@@ -123,7 +124,7 @@ fn unused(dir: &Path) -> Result<Vec<PathBuf>> {
 impl Drop for Builder {
     fn drop(&mut self) {
         // Kill the containers of an interrupted build. The next build removes any leftovers.
-        let _ = Runtime::sweep(self.own.path());
-        let _ = skiff_runtime::remove_dir_all(self.own.path());
+        let _ = Runtime::sweep(self.process_dir.path());
+        let _ = skiff_runtime::remove_dir_all(self.process_dir.path());
     }
 }

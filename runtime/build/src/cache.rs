@@ -55,7 +55,9 @@ impl CacheKey {
 
     fn all(&mut self, parts: &[impl AsRef<[u8]>]) {
         self.add(&(parts.len() as u64).to_le_bytes());
-        parts.iter().for_each(|part| self.add(part.as_ref()));
+        for part in parts.iter() {
+            self.add(part.as_ref());
+        }
     }
 
     /// Adds layers by their diff IDs.

@@ -38,7 +38,7 @@ pub struct Selection {
     /// Files from the context.
     pub chosen: Vec<Source>,
     /// Downloads and here-documents, in a temporary directory.
-    pub made: Vec<Source>,
+    pub created: Vec<Source>,
     /// The number of leading entries of `made` that are downloads.
     fetched: usize,
     scratch: ScratchDir,
@@ -87,11 +87,11 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
         return Err(nothing(copy));
     }
 
-    let made = in_directory(scratch.path(), |tree| {
-        let found = names.iter().map(|name| tree.find(&escaped(name), &Filter::default()));
+    let created = in_directory(scratch.path(), |tree| {
+        let found = names.iter().map(|name| tree.find(&escape_pattern(name), &Filter::default()));
         Ok(found.collect::<Result<Vec<_>>>()?.concat())
     })?;
-    Ok(Selection { chosen, made, fetched: remote.len(), scratch })
+    Ok(Selection { chosen, created, fetched: remote.len(), scratch })
 }
 
 fn choose(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
@@ -101,8 +101,10 @@ fn choose(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec
 }
 
 /// Escapes glob characters in a literal name.
-fn escaped(name: &str) -> String {
-    name.chars().flat_map(|c| "*?[\\".contains(c).then_some('\\').into_iter().chain([c])).collect()
+fn escape_pattern(name: &str) -> String {
+    name.chars()
+        .flat_map(|character| "*?[\\".contains(character).then_some('\\').into_iter().chain([character]))
+        .collect()
 }
 
 /// A pattern may match nothing if the target is a directory, as in `COPY yarn.lock* ./`.
@@ -152,15 +154,15 @@ pub fn apply(
             let (archives, files) = split(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
             put(&context.tree(), &files, root, Some((0, 0)))?;
             for file in archives {
-                unpacked(store, &file, |tree, sources| put(tree, sources, root, None))?;
+                with_unpacked(store, &file, |tree, sources| put(tree, sources, root, None))?;
             }
             in_directory(selection.scratch.path(), |tree| {
-                let (fetched, written) = selection.made.split_at(selection.fetched);
+                let (fetched, written) = selection.created.split_at(selection.fetched);
                 let (archives, files) = split(tree, fetched, copy.unpack == Some(true))?;
                 put(tree, &[&files, written].concat(), root, Some((0, 0)))?;
                 archives
                     .iter()
-                    .try_for_each(|file| unpacked(store, file, |tree, sources| put(tree, sources, root, None)))
+                    .try_for_each(|file| with_unpacked(store, file, |tree, sources| put(tree, sources, root, None)))
             })
         })??,
         CopySource::Layers(layers) => store.with_mounted(&store.names(layers), None, |source| {
@@ -203,7 +205,11 @@ fn split(tree: &SourceTree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec
 }
 
 /// Unpacks an archive into a temporary directory and passes its contents to `put`.
-fn unpacked(store: &ImageStore, file: &File, put: impl FnOnce(&SourceTree<'_>, &[Source]) -> Result<()>) -> Result<()> {
+fn with_unpacked(
+    store: &ImageStore,
+    file: &File,
+    put: impl FnOnce(&SourceTree<'_>, &[Source]) -> Result<()>,
+) -> Result<()> {
     let scratch = store.scratch()?;
     archive::unpack(file, scratch.path()).map_err(|error| Error::new(format!("unpack the archive: {error}")))?;
     let root = OwnedFd::from(File::open(scratch.path()).map_err(Error::io("open", scratch.path()))?);

@@ -80,7 +80,9 @@ impl DigestCache {
         let Some(file) = self.file.as_ref().filter(|_| *used != self.known) else { return Ok(()) };
         let mut bytes = Vec::with_capacity(used.len() * ENTRY_BYTES);
         for (version, digest) in used.iter() {
-            version.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+            for number in version.iter() {
+                bytes.extend_from_slice(&number.to_le_bytes());
+            }
             bytes.extend_from_slice(digest);
         }
         let beside = file.with_extension(std::process::id().to_string());

@@ -68,7 +68,7 @@ impl From<skiff_runtime::Error> for Error {
 
 /// Replaces control characters in untrusted text for terminal output.
 pub fn sanitize(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
+    text.chars().map(|character| if character.is_control() { char::REPLACEMENT_CHARACTER } else { character }).collect()
 }
 
 #[cfg(test)]

@@ -63,16 +63,16 @@ impl<'a> Expander<'a> {
             match text.next() {
                 None if stop.is_none() => return Ok(out),
                 None => return Err(format!("a {} is missing", stop.unwrap_or_default())),
-                Some(c) if Some(c) == stop => return Ok(out),
+                Some(character) if Some(character) == stop => return Ok(out),
                 Some('$') => out.push_str(&self.variable(text)?),
                 Some('\'') if mode != Mode::Document => single_quoted(text, &mut out)?,
                 Some('"') if mode != Mode::Document => self.double_quoted(text, &mut out)?,
-                Some(c) if c == self.escape => match (mode, text.next()) {
-                    (Mode::Document, Some(next)) if next != '$' && next != c => out.extend([c, next]),
+                Some(character) if character == self.escape => match (mode, text.next()) {
+                    (Mode::Document, Some(next)) if next != '$' && next != character => out.extend([character, next]),
                     (Mode::Pattern, Some(next)) => out.extend(['\\', next]),
                     (_, next) => out.extend(next),
                 },
-                Some(c) => out.push(c),
+                Some(character) => out.push(character),
             }
         }
     }
@@ -83,11 +83,11 @@ impl<'a> Expander<'a> {
                 None => return Err("a \" is missing".into()),
                 Some('"') => return Ok(()),
                 Some('$') => out.push_str(&self.variable(text)?),
-                Some(c) if c == self.escape => match text.next() {
-                    Some(next) if next == '"' || next == '$' || next == c => out.push(next),
-                    next => out.extend(std::iter::once(c).chain(next)),
+                Some(character) if character == self.escape => match text.next() {
+                    Some(next) if next == '"' || next == '$' || next == character => out.push(next),
+                    next => out.extend(std::iter::once(character).chain(next)),
                 },
-                Some(c) => out.push(c),
+                Some(character) => out.push(character),
             }
         }
     }
@@ -99,7 +99,7 @@ impl<'a> Expander<'a> {
             if self.depth > DEPTH_MAX {
                 return Err(format!("more than {DEPTH_MAX} substitutions are nested"));
             }
-            let value = self.braced(text);
+            let value = self.expand_braces(text);
             self.depth -= 1;
             return self.charge(value?);
         }
@@ -118,7 +118,7 @@ impl<'a> Expander<'a> {
     }
 
     /// Expands `${name}` and its variants, after the brace.
-    fn braced(&mut self, text: &mut Text<'_>) -> Result<String, String> {
+    fn expand_braces(&mut self, text: &mut Text<'_>) -> Result<String, String> {
         let name = name(text);
         if name.is_empty() {
             return Err("${ is not followed by a name".into());
@@ -128,7 +128,7 @@ impl<'a> Expander<'a> {
         // With a colon, an empty value counts as unset.
         let has_colon = text.next_if_eq(&':').is_some();
         let value = set.clone().filter(|value| !has_colon || !value.is_empty());
-        let is_doubled = |text: &mut Text<'_>, c| text.next_if_eq(&c).is_some();
+        let is_doubled = |text: &mut Text<'_>, character| text.next_if_eq(&character).is_some();
 
         match text.next() {
             Some('}') if !has_colon => Ok(set.unwrap_or_default()),
@@ -147,14 +147,14 @@ impl<'a> Expander<'a> {
             Some(end @ ('#' | '%')) if !has_colon => {
                 let longest = is_doubled(text, end);
                 let pattern = self.until(text, Some('}'), Mode::Pattern)?;
-                let how = if end == '#' { Cut::Front { longest } } else { Cut::Back { longest } };
-                cut(&set.unwrap_or_default(), &pattern, how)
+                let side = if end == '#' { Cut::Front { longest } } else { Cut::Back { longest } };
+                cut(&set.unwrap_or_default(), &pattern, side)
             }
             Some('/') if !has_colon => {
-                let all = is_doubled(text, '/');
+                let replace_all = is_doubled(text, '/');
                 let pattern = self.until(text, Some('/'), Mode::Pattern)?;
-                let with = self.until(text, Some('}'), Mode::Word)?;
-                replace(&set.unwrap_or_default(), &pattern, &with, all)
+                let replacement = self.until(text, Some('}'), Mode::Word)?;
+                replace(&set.unwrap_or_default(), &pattern, &replacement, replace_all)
             }
             _ => Err(format!("there is no such substitution of {name}")),
         }
@@ -166,7 +166,7 @@ fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
         match text.next() {
             None => return Err("a ' is missing".into()),
             Some('\'') => return Ok(()),
-            Some(c) => out.push(c),
+            Some(character) => out.push(character),
         }
     }
 }
@@ -175,9 +175,13 @@ fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
 fn name(text: &mut Text<'_>) -> String {
     let mut name = String::new();
     match text.peek() {
-        Some(c) if c.is_ascii_digit() => name.extend(std::iter::from_fn(|| text.next_if(char::is_ascii_digit))),
-        Some(c) if c.is_alphabetic() || *c == '_' => {
-            name.extend(std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')));
+        Some(character) if character.is_ascii_digit() => {
+            name.extend(std::iter::from_fn(|| text.next_if(char::is_ascii_digit)))
+        }
+        Some(character) if character.is_alphabetic() || *character == '_' => {
+            name.extend(std::iter::from_fn(|| {
+                text.next_if(|character| character.is_alphanumeric() || *character == '_')
+            }));
         }
         Some('@' | '*' | '?' | '!' | '#' | '-' | '$') => name.extend(text.next()),
         _ => {}

@@ -58,7 +58,7 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
         return Err(fail(format!("the server responded with {}", response.status())));
     }
 
-    let modified = modified(&response);
+    let modified = last_modified(&response);
     let digest = download(response, &path).await.map_err(fail)?;
     if let Some(wanted) = checksum.filter(|wanted| **wanted != digest) {
         return Err(fail(format!(
@@ -90,7 +90,7 @@ async fn download(mut response: Response, path: &Path) -> std::result::Result<St
     Ok(format!("sha256:{digits}"))
 }
 
-fn modified(response: &Response) -> SystemTime {
+fn last_modified(response: &Response) -> SystemTime {
     let text = response.headers().get("last-modified").and_then(|value| value.to_str().ok());
     let time = text.and_then(|text| jiff::fmt::rfc2822::parse(text).ok());
     time.map_or(SystemTime::UNIX_EPOCH, |time| SystemTime::from(time.timestamp()))

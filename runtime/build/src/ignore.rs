@@ -67,18 +67,18 @@ impl DockerIgnore {
 
     /// Whether a path (relative to the context) is ignored.
     pub fn ignores(&self, path: &Path) -> bool {
-        let mut ignored = false;
+        let mut is_ignored = false;
         for rule in &self.rules {
             // This rule could not change the result.
-            if rule.is_negated != ignored {
+            if rule.is_negated != is_ignored {
                 continue;
             }
             let mut above = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
             if above.any(|path| rule.pattern.matches(path.as_os_str().as_encoded_bytes())) {
-                ignored = !rule.is_negated;
+                is_ignored = !rule.is_negated;
             }
         }
-        ignored
+        is_ignored
     }
 
     /// Whether any pattern may re-include a path under an ignored directory.
@@ -93,7 +93,9 @@ fn clean(pattern: &str) -> String {
     for part in pattern.split('/') {
         match part {
             "" | "." => {}
-            ".." => drop(parts.pop()),
+            ".." => {
+                parts.pop();
+            }
             part => parts.push(part),
         }
     }

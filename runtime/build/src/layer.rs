@@ -34,8 +34,8 @@ pub fn commit(
     let dirs = store.names(below).into_iter().map(|name| File::open(store.layers_dir().join(name)));
     let dirs = dirs.collect::<io::Result<Vec<_>>>().map_err(Error::io("open", &store.layers_dir()))?;
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
-    let has = |path: &Path| dirs.iter().any(|dir| open_in_root(dir.as_raw_fd(), path, flags).is_ok());
-    let difference = LayerDiff { upper, below: &has, newest };
+    let exists = |path: &Path| dirs.iter().any(|dir| open_in_root(dir.as_raw_fd(), path, flags).is_ok());
+    let difference = LayerDiff { upper, below: &exists, newest };
     if difference.is_empty().map_err(Error::io("list", upper))? {
         return Ok(None);
     }

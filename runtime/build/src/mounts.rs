@@ -74,9 +74,9 @@ pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
 
     let target = options.take(&["target", "dst", "destination"]).map(|path| absolute(path, cwd));
     let mount = match options.take(&["type"]).unwrap_or("bind") {
-        "bind" => bind(&mut options, needed(target, text)?),
-        "cache" => cache(&mut options, needed(target, text)?),
-        "tmpfs" => tmpfs(&mut options, needed(target, text)?),
+        "bind" => bind(&mut options, require_target(target, text)?),
+        "cache" => cache(&mut options, require_target(target, text)?),
+        "tmpfs" => tmpfs(&mut options, require_target(target, text)?),
         "secret" => secret(&mut options, target),
         "ssh" => Err("--mount=type=ssh is not supported: pass the key as a secret (type=secret)".into()),
         other => Err(format!("--mount=type={other} must be one of bind, cache, tmpfs, secret")),
@@ -88,7 +88,7 @@ pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
     }
 }
 
-fn needed(target: Option<String>, text: &str) -> Result<String, String> {
+fn require_target(target: Option<String>, text: &str) -> Result<String, String> {
     target.filter(|target| target != "/").ok_or_else(|| format!("--mount={text} needs a target below /: target=/PATH"))
 }
 
@@ -99,13 +99,13 @@ fn absolute(path: &str, cwd: &str) -> String {
 
 fn bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     let has_read_only = options.left.iter().any(|(name, _)| ["ro", "readonly"].contains(name));
-    let write = options.flag(&["rw", "readwrite"])? || has_read_only;
+    let is_writable = options.flag(&["rw", "readwrite"])? || has_read_only;
     let read_only = options.flag(&["ro", "readonly"])?;
     Ok(Mount::Bind {
         from: options.take(&["from"]).map(str::to_owned),
         source: options.take(&["source", "src"]).unwrap_or("/").to_owned(),
         target,
-        write: write && !read_only,
+        write: is_writable && !read_only,
     })
 }
 
@@ -128,7 +128,7 @@ fn cache(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
 
 fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     let size = options.take(&["size"]).unwrap_or("0");
-    let digits = size.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let digits = size.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     let shift = match size[digits.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => 0,
         "k" | "kb" => 10,

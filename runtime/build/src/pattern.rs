@@ -31,8 +31,8 @@ impl PathPattern {
 
         let mut expression = String::from("(?s)^");
         let mut chars = text.chars().peekable();
-        while let Some(c) = chars.next() {
-            match c {
+        while let Some(character) = chars.next() {
+            match character {
                 '*' if deep && chars.next_if_eq(&'*').is_some() => {
                     chars.next_if_eq(&'/');
                     expression.push_str(if chars.peek().is_none() { "(?-u:.)*" } else { "(?:(?-u:.)*/)?" });
@@ -41,7 +41,7 @@ impl PathPattern {
                 '?' => expression.push_str(ONE),
                 '[' => class(&mut chars, &mut expression).ok_or_else(|| format!("{text:?} has an unclosed ["))?,
                 '\\' => literal(chars.next().unwrap_or('\\'), &mut expression),
-                c => literal(c, &mut expression),
+                character => literal(character, &mut expression),
             }
         }
         expression.push('$');
@@ -64,8 +64,8 @@ pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '\\'])
 }
 
-fn literal(c: char, expression: &mut String) {
-    expression.push_str(&regex::escape(c.encode_utf8(&mut [0; 4])));
+fn literal(character: char, expression: &mut String) {
+    expression.push_str(&regex::escape(character.encode_utf8(&mut [0; 4])));
 }
 
 /// Translates `[a-z]` or `[^a-z]`, after the bracket.
@@ -82,8 +82,8 @@ fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()>
             '-' if !is_empty && chars.peek() != Some(&']') => expression.push('-'),
             '\\' => literal(chars.next()?, expression),
             // Escape a literal hyphen and other characters that are special in a regex class.
-            c if c.is_ascii_punctuation() => expression.extend(['\\', c]),
-            c => expression.push(c),
+            character if character.is_ascii_punctuation() => expression.extend(['\\', character]),
+            character => expression.push(character),
         }
         is_empty = false;
     }
@@ -120,9 +120,9 @@ pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
 }
 
 /// Replaces the first match or all matches.
-pub fn replace(value: &str, pattern: &str, with: &str, all: bool) -> Result<String, String> {
+pub fn replace(value: &str, pattern: &str, replacement: &str, replace_all: bool) -> Result<String, String> {
     let expression = compile(&shell(pattern, true).concat(), pattern)?;
-    Ok(expression.replacen(value, usize::from(!all), regex::NoExpand(with)).into_owned())
+    Ok(expression.replacen(value, usize::from(!replace_all), regex::NoExpand(replacement)).into_owned())
 }
 
 fn compile(expression: &str, pattern: &str) -> Result<regex::Regex, String> {
@@ -133,13 +133,13 @@ fn compile(expression: &str, pattern: &str) -> Result<regex::Regex, String> {
 fn shell(pattern: &str, longest: bool) -> Vec<String> {
     let mut parts = Vec::new();
     let mut chars = pattern.chars();
-    while let Some(c) = chars.next() {
+    while let Some(character) = chars.next() {
         let mut part = String::new();
-        match c {
+        match character {
             '*' => part.push_str(if longest { ".*" } else { ".*?" }),
             '?' => part.push('.'),
             '\\' => literal(chars.next().unwrap_or('\\'), &mut part),
-            c => literal(c, &mut part),
+            character => literal(character, &mut part),
         }
         parts.push(part);
     }

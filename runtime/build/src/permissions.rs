@@ -54,11 +54,11 @@ pub enum Mode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The mask of the affected classes, such as 0o700 for the owner.
-    who: u32,
+    mask: u32,
     /// `+`, `-` or `=`.
     operation: char,
     /// Letters from `rwxXst`, or one of `ugo` to copy its bits.
-    what: String,
+    letters: String,
 }
 
 impl Mode {
@@ -68,24 +68,25 @@ impl Mode {
     /// Fails on any other syntax.
     pub fn read(text: &str) -> Result<Mode, String> {
         let fail = || format!("--chmod={text} is neither octal digits such as 755 nor changes such as u=rwX,go=rX");
-        if text.starts_with(|c: char| c.is_ascii_digit()) {
+        if text.starts_with(|character: char| character.is_ascii_digit()) {
             return u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= 0o7777).map(Mode::Bits).ok_or_else(fail);
         }
 
         let mut changes = Vec::new();
         for clause in text.split(',') {
             let end = clause.find(['+', '-', '=']).ok_or_else(fail)?;
-            let who = clause[..end].chars().map(of).collect::<Option<Vec<u32>>>().ok_or_else(fail)?;
-            let who = who.into_iter().fold(0, |all, bits| all | bits);
+            let class_masks = clause[..end].chars().map(class_mask).collect::<Option<Vec<u32>>>().ok_or_else(fail)?;
+            let mask = class_masks.into_iter().fold(0, |mask, bits| mask | bits);
 
             let mut rest = clause[end..].chars().peekable();
             while let Some(operation) = rest.next() {
-                let what: String = std::iter::from_fn(|| rest.next_if(|c| !"+-=".contains(*c))).collect();
-                let copied = what.len() == 1 && "ugo".contains(&what);
-                if !copied && !what.chars().all(|c| "rwxXst".contains(c)) {
+                let letters: String =
+                    std::iter::from_fn(|| rest.next_if(|character| !"+-=".contains(*character))).collect();
+                let is_copied = letters.len() == 1 && "ugo".contains(&letters);
+                if !is_copied && !letters.chars().all(|character| "rwxXst".contains(character)) {
                     return Err(fail());
                 }
-                changes.push(Change { who: if who == 0 { 0o777 } else { who }, operation, what });
+                changes.push(Change { mask: if mask == 0 { 0o777 } else { mask }, operation, letters });
             }
         }
 
@@ -101,8 +102,8 @@ impl Mode {
     }
 }
 
-fn of(who: char) -> Option<u32> {
-    match who {
+fn class_mask(class: char) -> Option<u32> {
+    match class {
         'u' => Some(0o700),
         'g' => Some(0o070),
         'o' => Some(0o007),
@@ -115,21 +116,21 @@ impl Change {
     fn apply(&self, mode: u32, directory: bool) -> u32 {
         let triple = |bits: u32| bits << 6 | bits << 3 | bits;
         let mut bits = 0;
-        for letter in self.what.chars() {
+        for letter in self.letters.chars() {
             bits |= match letter {
-                'r' => triple(4) & self.who,
-                'w' => triple(2) & self.who,
-                'x' => triple(1) & self.who,
-                'X' if directory || mode & 0o111 != 0 => triple(1) & self.who,
+                'r' => triple(4) & self.mask,
+                'w' => triple(2) & self.mask,
+                'x' => triple(1) & self.mask,
+                'X' if directory || mode & 0o111 != 0 => triple(1) & self.mask,
                 's' => {
-                    let set_uid = if self.who & 0o700 != 0 { 0o4000 } else { 0 };
-                    let set_gid = if self.who & 0o070 != 0 { 0o2000 } else { 0 };
+                    let set_uid = if self.mask & 0o700 != 0 { 0o4000 } else { 0 };
+                    let set_gid = if self.mask & 0o070 != 0 { 0o2000 } else { 0 };
                     set_uid | set_gid
                 }
                 't' => 0o1000,
-                'u' => triple(mode >> 6 & 7) & self.who,
-                'g' => triple(mode >> 3 & 7) & self.who,
-                'o' => triple(mode & 7) & self.who,
+                'u' => triple(mode >> 6 & 7) & self.mask,
+                'g' => triple(mode >> 3 & 7) & self.mask,
+                'o' => triple(mode & 7) & self.mask,
                 _ => 0,
             };
         }
@@ -137,7 +138,7 @@ impl Change {
         match self.operation {
             '+' => mode | bits,
             '-' => mode & !bits,
-            _ => mode & !self.who | bits,
+            _ => mode & !self.mask | bits,
         }
     }
 }

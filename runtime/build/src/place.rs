@@ -167,8 +167,8 @@ fn open_or_create_dir(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io
             Err(nix::Error::EEXIST) => {
                 skiff_runtime::create_in_root(root.as_raw_fd(), path, skiff_runtime::EntryKind::Dir)?
             }
-            made => {
-                made?;
+            created => {
+                created?;
                 fchownat(&dir, name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::AT_SYMLINK_NOFOLLOW)?;
                 open(path)?
             }

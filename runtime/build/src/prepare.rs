@@ -201,16 +201,16 @@ impl PreparedMounts {
         &mut self,
         context: &BuildContext,
         sources: &[Source],
-        own: PathBuf,
+        scratch_dir: PathBuf,
         target: &str,
         read_only: bool,
     ) -> Result<()> {
-        fs::create_dir(&own).map_err(Error::io("make", &own))?;
-        let root = OwnedFd::from(File::open(&own).map_err(Error::io("open", &own))?);
+        fs::create_dir(&scratch_dir).map_err(Error::io("make", &scratch_dir))?;
+        let root = OwnedFd::from(File::open(&scratch_dir).map_err(Error::io("open", &scratch_dir))?);
         place(&context.tree(), sources, &CopyTarget { root: &root, path: "/", owner: Some((0, 0)), mode: None })?;
         match sources {
-            [file] if !file.is_directory => self.bind(own.join(&file.name), target, read_only, EntryKind::File),
-            _ => self.bind(own, target, read_only, EntryKind::Dir),
+            [file] if !file.is_directory => self.bind(scratch_dir.join(&file.name), target, read_only, EntryKind::File),
+            _ => self.bind(scratch_dir, target, read_only, EntryKind::Dir),
         }
         Ok(())
     }

@@ -207,8 +207,8 @@ impl StageState {
     }
 
     fn shell(&self) -> Vec<String> {
-        let own = &self.configuration.config.shell;
-        if own.is_empty() { ["/bin/sh", "-c"].map(str::to_owned).to_vec() } else { own.clone() }
+        let configured = &self.configuration.config.shell;
+        if configured.is_empty() { ["/bin/sh", "-c"].map(str::to_owned).to_vec() } else { configured.clone() }
     }
 
     fn program(&self, command: &Command) -> Vec<String> {
@@ -235,8 +235,8 @@ impl StageState {
                 return Err(format!("{port:?} is not a port such as 80, 53/udp or 8000-8010"));
             }
 
-            let all = (from..=to).map(|port| (format!("{port}/{protocol}"), json!({})));
-            self.configuration.config.exposed_ports.extend(all.collect::<Vec<(String, Value)>>());
+            let ports = (from..=to).map(|port| (format!("{port}/{protocol}"), json!({})));
+            self.configuration.config.exposed_ports.extend(ports.collect::<Vec<(String, Value)>>());
         }
         Ok(())
     }
@@ -248,7 +248,9 @@ impl StageState {
         for part in joined.components() {
             match part {
                 Component::Normal(name) => parts.push(name.to_string_lossy().into_owned()),
-                Component::ParentDir => drop(parts.pop()),
+                Component::ParentDir => {
+                    parts.pop();
+                }
                 _ => {}
             }
         }
@@ -328,13 +330,13 @@ impl StageState {
         documents: &[HereDocument],
         escape: char,
     ) -> (Vec<String>, Option<HereDocument>) {
-        let alone = documents.len() == 1 && split(line, escape).len() == 1;
-        if alone && documents[0].text.starts_with("#!") {
+        let is_alone = documents.len() == 1 && split(line, escape).len() == 1;
+        if is_alone && documents[0].text.starts_with("#!") {
             return (Vec::new(), Some(documents[0].clone()));
         }
         let ends = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
         let joined =
-            if alone { documents[0].text.clone() } else { std::iter::once(line.to_owned()).chain(ends).collect() };
+            if is_alone { documents[0].text.clone() } else { std::iter::once(line.to_owned()).chain(ends).collect() };
         (self.program(&Command::Shell(joined)), None)
     }
 }

@@ -168,8 +168,10 @@ fn from(rest: &str, escape: char) -> ParseResult<Kind> {
 
 fn stage_name(name: &str) -> ParseResult<String> {
     let name = name.to_ascii_lowercase();
-    let fits = name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c));
+    let fits = name.starts_with(|character: char| character.is_ascii_lowercase())
+        && name
+            .chars()
+            .all(|character| character.is_ascii_lowercase() || character.is_ascii_digit() || "-_.".contains(character));
     if fits {
         return Ok(name);
     }

@@ -138,22 +138,22 @@ impl<'a> Reader<'a> {
         let place = self.place(self.at);
         self.at += 1;
 
-        let (mut text, mut is_continued) = self.continued(row.trim_start());
+        let (mut text, mut is_continued) = self.strip_continuation(row.trim_start());
         while is_continued && let Some(row) = self.row() {
             self.at += 1;
             // Docker accepts empty continuation lines with a warning.
             if is_comment(row) || row.trim().is_empty() {
                 continue;
             }
-            let (part, more) = self.continued(row);
+            let (part, continues) = self.strip_continuation(row);
             text.push_str(&part);
-            is_continued = more;
+            is_continued = continues;
         }
 
         let mut documents = Vec::new();
         if takes_documents(&text) {
             text = self.join_markers(text);
-            documents = announced(&text, self.escape);
+            documents = find_here_documents(&text, self.escape);
         }
         for document in &mut documents {
             self.fill(document, &place)?;
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Strips a continuation character and returns whether there was one.
-    fn continued(&self, row: &str) -> (String, bool) {
+    fn strip_continuation(&self, row: &str) -> (String, bool) {
         let trimmed = row.trim_end_matches([' ', '\t']);
         match trimmed.strip_suffix(self.escape) {
             // A doubled escape character is a literal one.
@@ -202,8 +202,8 @@ impl<'a> Reader<'a> {
 fn directive(row: &str) -> Option<(String, &str)> {
     let (name, value) = row.trim_start().strip_prefix('#')?.split_once('=')?;
     let name = name.trim();
-    let is_word =
-        name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(|c| c.is_ascii_alphanumeric());
+    let is_word = name.starts_with(|character: char| character.is_ascii_alphabetic())
+        && name.chars().all(|character| character.is_ascii_alphanumeric());
     (is_word && !value.trim().is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))
 }
 
@@ -231,14 +231,14 @@ fn takes_documents(text: &str) -> bool {
 }
 
 /// Finds here-document markers: `<<NAME`, `<<-NAME`, `<<"NAME"` and `3<<NAME`.
-fn announced(text: &str, escape: char) -> Vec<HereDocument> {
+fn find_here_documents(text: &str, escape: char) -> Vec<HereDocument> {
     let document = |word: String| {
         let (_, rest) = word
-            .trim_start_matches(|c: char| c.is_ascii_digit())
+            .trim_start_matches(|character: char| character.is_ascii_digit())
             .split_once("<<")
             .filter(|(before, _)| before.is_empty())?;
         let (tabs_stripped, quoted) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
-        let name: String = quoted.chars().filter(|c| !['"', '\'', escape].contains(c)).collect();
+        let name: String = quoted.chars().filter(|character| !['"', '\'', escape].contains(character)).collect();
         let is_name = !name.is_empty() && !quoted.contains('<');
         is_name.then(|| HereDocument { expand: name == quoted, name, tabs_stripped, text: String::new() })
     };

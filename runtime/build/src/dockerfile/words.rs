@@ -7,22 +7,22 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
     let mut quote = None;
     let mut chars = text.chars();
 
-    while let Some(c) = chars.next() {
+    while let Some(character) = chars.next() {
         match quote {
-            None if c.is_whitespace() => {
+            None if character.is_whitespace() => {
                 if !word.is_empty() {
                     words.push(std::mem::take(&mut word));
                 }
                 continue;
             }
-            None if c == '"' || c == '\'' => quote = Some(c),
-            Some(open) if c == open => quote = None,
+            None if character == '"' || character == '\'' => quote = Some(character),
+            Some(open) if character == open => quote = None,
             _ => {}
         }
 
-        word.push(c);
+        word.push(character);
         // Single quotes disable escapes.
-        if c == escape && quote != Some('\'') {
+        if character == escape && quote != Some('\'') {
             word.extend(chars.next());
         }
     }
