@@ -118,18 +118,18 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Adds context to an I/O error.
 pub(crate) trait Context<T> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T>;
+    fn context(self, action: impl FnOnce() -> String) -> Result<T>;
 }
 
 impl<T> Context<T> for std::io::Result<T> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|source| Error::Io { what: what(), source })
+    fn context(self, action: impl FnOnce() -> String) -> Result<T> {
+        self.map_err(|source| Error::Io { what: action(), source })
     }
 }
 
 impl<T> Context<T> for nix::Result<T> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|errno| Error::Io { what: what(), source: errno.into() })
+    fn context(self, action: impl FnOnce() -> String) -> Result<T> {
+        self.map_err(|errno| Error::Io { what: action(), source: errno.into() })
     }
 }
 
@@ -140,16 +140,16 @@ pub(crate) fn on(verb: &'static str, path: &Path) -> impl FnOnce() -> String {
 }
 
 /// Rejects names that are unsafe as a path component.
-pub(crate) fn check_name(what: &'static str, value: &str) -> Result<()> {
-    let ok = !value.is_empty()
+pub(crate) fn check_name(subject: &'static str, value: &str) -> Result<()> {
+    let is_valid = !value.is_empty()
         && value.len() <= 200
         && !value.starts_with('.')
-        && value.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    if ok {
+        && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
+    if is_valid {
         return Ok(());
     }
     let reason = "use 1 to 200 of the characters a-z A-Z 0-9 - _ . and no leading dot".into();
-    Err(Error::Invalid { what, value: value.into(), reason })
+    Err(Error::Invalid { what: subject, value: value.into(), reason })
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ fn mark(parent: &OwnedFd, name: &OsStr, value: &[u8], flags: libc::c_int) {
 /// Corrects the implicit directories of `layers` (top first) in their overlay at `root`, except those present in
 /// `upper`.
 pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()> {
-    let mut inherited = inherited(layers);
+    let mut inherited = inherited_dirs(layers);
     inherited.retain(|(path, _)| upper.join(path).symlink_metadata().is_err());
     for (path, metadata) in inherited {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
@@ -72,7 +72,7 @@ pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()
 }
 
 /// Each directory that is implicit in its top layer and differs in the nearest layer with an entry for it.
-fn inherited(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
+fn inherited_dirs(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
     let mut found = Vec::new();
     let mut pending = vec![(PathBuf::new(), layers)];
     while let Some((path, stack)) = pending.pop() {
@@ -80,7 +80,7 @@ fn inherited(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
         let entries = marked.flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
         let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         for name in dirs.map(|entry| entry.file_name()).collect::<BTreeSet<_>>() {
-            let merged = merged(&stack, &name);
+            let merged = merge_dirs(&stack, &name);
             let is_explicit = |dir: &Path| sys::attribute(dir, MARK).as_deref() != Some(IMPLICIT);
             let owner = |metadata: &Metadata| (metadata.mode(), metadata.uid(), metadata.gid());
             let source = merged.iter().find(|(dir, _)| is_explicit(dir));
@@ -95,7 +95,7 @@ fn inherited(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
 }
 
 /// The directories that overlayfs merges for `name` in the merged directories `stack`.
-fn merged(stack: &[PathBuf], name: &OsStr) -> Vec<(PathBuf, Metadata)> {
+fn merge_dirs(stack: &[PathBuf], name: &OsStr) -> Vec<(PathBuf, Metadata)> {
     let mut merged = Vec::new();
     for dir in stack.iter().map(|parent| parent.join(name)) {
         let Ok(metadata) = dir.symlink_metadata() else { continue };

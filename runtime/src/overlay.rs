@@ -33,15 +33,15 @@ impl Overlay<'_> {
         // Use short relative names, because all options must fit in one page.
         std::env::set_current_dir(self.layers_dir)?;
         let mut options = format!("lowerdir={}", distinct(self.layers).join(":"));
-        let own = self.own.map(fs::File::open).transpose()?;
-        if let Some(own) = &own {
-            let own = sys::fd_path(own);
-            options.push_str(&format!(",upperdir={own}/upper,workdir={own}/work"));
+        let writable_dir = self.own.map(fs::File::open).transpose()?;
+        if let Some(writable_dir) = &writable_dir {
+            let writable_path = sys::fd_path(writable_dir);
+            options.push_str(&format!(",upperdir={writable_path}/upper,workdir={writable_path}/work"));
         }
         if self.plain {
             options.push_str(",redirect_dir=off,metacopy=off");
         }
-        let is_kept = self.own.is_some_and(|own| own.join("upper").is_symlink());
+        let is_kept = self.own.is_some_and(|writable_dir| writable_dir.join("upper").is_symlink());
         if is_kept {
             // An index would tie it to the inodes of the image's layers, which may be unpacked again.
             options.push_str(",index=off");
@@ -51,11 +51,11 @@ impl Overlay<'_> {
         // `volatile` (Linux 5.10) skips syncs, since most writable layers need not survive a reboot. Builds sync
         // theirs themselves.
         let volatile = format!("{options},volatile");
-        let quick = if own.is_some() && !is_kept { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
+        let quick = if writable_dir.is_some() && !is_kept { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
         quick.or_else(|_| attempt(&options))?;
-        let Some(own) = self.own else { return Ok(()) };
+        let Some(writable_dir) = self.own else { return Ok(()) };
         let layers = distinct(self.layers).into_iter().map(|layer| self.layers_dir.join(layer)).collect();
-        crate::implicit_dirs::correct(layers, &own.join("upper"), root)
+        crate::implicit_dirs::correct(layers, &writable_dir.join("upper"), root)
     }
 }
 
@@ -100,9 +100,9 @@ pub fn with_mounted<T: Send>(
 }
 
 /// Creates the directories of [`Overlay::own`].
-pub fn create_upper_dirs(own: &Path) -> io::Result<()> {
+pub fn create_upper_dirs(writable_dir: &Path) -> io::Result<()> {
     for name in ["upper", "work"] {
-        let dir = own.join(name);
+        let dir = writable_dir.join(name);
         fs::create_dir_all(&dir)?;
         // The mount's root gets the mode of `upper`, which must not depend on the umask.
         fs::set_permissions(&dir, PermissionsExt::from_mode(0o755))?;

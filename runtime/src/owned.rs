@@ -26,7 +26,7 @@ impl ProcessDir {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let _turn = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten() {
-            if let Some(_abandoned) = unowned(&entry.path())? {
+            if let Some(_abandoned) = lock_if_unowned(&entry.path())? {
                 let cleared = clear(&entry.path());
                 if let Err(error) = cleared {
                     tracing::warn!(path = %entry.path().display(), "cannot remove the leftovers of a dead process: {error}");
@@ -39,7 +39,7 @@ impl ProcessDir {
             let path = parent.join(format!("{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed)));
             match DirBuilder::new().mode(0o700).create(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-                made => made?,
+                created => created?,
             }
             let lock = File::open(&path)?;
             lock.lock()?;
@@ -56,7 +56,7 @@ impl ProcessDir {
         let Some(parent) = self.path.parent() else { return Ok(None) };
         let turn = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten().filter(|entry| entry.path() != self.path) {
-            if unowned(&entry.path())?.is_none() {
+            if lock_if_unowned(&entry.path())?.is_none() {
                 return Ok(None);
             }
         }
@@ -82,7 +82,7 @@ pub fn lock_dir(dir: &Path) -> io::Result<File> {
 }
 
 /// Locks a directory whose owner has exited. Returns `None` if the owner is alive or the directory is gone.
-fn unowned(path: &Path) -> io::Result<Option<File>> {
+fn lock_if_unowned(path: &Path) -> io::Result<Option<File>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,

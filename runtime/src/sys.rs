@@ -129,25 +129,25 @@ fn create_in_root_at(
     let parts: Vec<_> = path.components().collect();
     let mut prefix = PathBuf::new();
     for (index, part) in parts.iter().enumerate() {
-        let last = index + 1 == parts.len();
+        let is_last = index + 1 == parts.len();
         let parent = open_in_root(root, &prefix, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         let before = prefix.clone();
         prefix.push(part);
         match open_in_root(root, &prefix, OFlag::O_PATH) {
-            Ok(fd) if last => return Ok(fd),
+            Ok(fd) if is_last => return Ok(fd),
             Ok(_) => continue,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) => {}
         }
 
         let name = part.as_os_str();
-        let made = if last && kind == EntryKind::File {
+        let result = if is_last && kind == EntryKind::File {
             let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             nix::fcntl::openat(&parent, name, flags, Mode::from_bits_truncate(0o644)).map(drop)
         } else {
             nix::sys::stat::mkdirat(&parent, name, Mode::from_bits_truncate(0o755))
         };
-        match made {
+        match result {
             Ok(()) => {
                 if let Some(created) = created {
                     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -162,7 +162,9 @@ fn create_in_root_at(
                 };
                 let mut next = if Path::new(&target).is_absolute() { PathBuf::new() } else { before };
                 next.push(Path::new(&target).strip_prefix("/").unwrap_or(Path::new(&target)));
-                parts[index + 1..].iter().for_each(|part| next.push(part));
+                for part in &parts[index + 1..] {
+                    next.push(part);
+                }
                 return create_in_root_at(root, &next, kind, created, depth + 1);
             }
             Err(error) => return Err(error.into()),
@@ -281,7 +283,7 @@ pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
     // proc_pid_mountinfo(5): id, parent, device, root, mount point, options, then optional fields up to a dash.
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(&number.to_string()));
     Ok(line.is_some_and(|line| {
-        line.split(' ').skip(6).take_while(|field| *field != "-").any(|f| f.starts_with("shared:"))
+        line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:"))
     }))
 }
 

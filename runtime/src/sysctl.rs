@@ -17,12 +17,12 @@ pub enum Namespace {
 /// `.` (`net/ipv4/conf/eth0.100/mtu` is `net.ipv4.conf.eth0/100.mtu`).
 pub fn dotted(name: &str) -> String {
     match name.find(['.', '/']).map(|at| name.as_bytes()[at]) {
-        Some(b'/') => swapped(name),
+        Some(b'/') => swap_separators(name),
         _ => name.to_owned(),
     }
 }
 
-fn swapped(name: &str) -> String {
+fn swap_separators(name: &str) -> String {
     let swap = |letter: char| match letter {
         '.' => '/',
         '/' => '.',
@@ -33,8 +33,9 @@ fn swapped(name: &str) -> String {
 
 /// The namespace of a parameter (dotted name), or `None` if it is host-wide (ipc_namespaces(7), network_namespaces(7)).
 pub fn namespace(name: &str) -> Option<Namespace> {
-    let ipc = name == "kernel.sem" || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|p| name.starts_with(p));
-    if ipc {
+    let is_ipc = name == "kernel.sem"
+        || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|prefix| name.starts_with(prefix));
+    if is_ipc {
         return Some(Namespace::Ipc);
     }
     name.starts_with("net.").then_some(Namespace::Network)
@@ -51,7 +52,7 @@ pub(crate) fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<Pat
     if shared {
         return Err(format!("the kernel parameter {name} cannot be set: the pod shares that namespace with the host"));
     }
-    let path = swapped(&name);
+    let path = swap_separators(&name);
     if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return Err(format!("{name:?} is not the name of a kernel parameter"));
     }

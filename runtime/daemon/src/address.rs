@@ -22,7 +22,7 @@ pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
         std::io::Result::Ok(socket.local_addr()?.ip())
     };
     // Prefer IPv4 if both families have a route.
-    let found = server.to_socket_addrs().ok().and_then(|all| all.flat_map(towards).min());
+    let found = server.to_socket_addrs().ok().and_then(|addresses| addresses.flat_map(towards).min());
     found.with_context(|| format!("finding the source address for {server}: no route to it; set --node-ip"))
 }
 
@@ -35,14 +35,14 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
 /// operator has set with `flag`.
 pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<IpAddr> + Clone + Send + 'static) {
     // An address that was never assigned locally, such as a public NAT address, is not monitored.
-    let Some((device, _)) = assigned().into_iter().find(|(_, ip)| *ip == current) else {
+    let Some((device, _)) = assigned_addresses().into_iter().find(|(_, ip)| *ip == current) else {
         return std::future::pending().await;
     };
 
     let mut missing_for = 0;
     loop {
         crate::polling::next_round(CHECK_EVERY).await;
-        let now = assigned();
+        let now = assigned_addresses();
         if now.iter().any(|(_, ip)| *ip == current) {
             missing_for = 0;
             continue;
@@ -77,7 +77,7 @@ fn replaces(new: IpAddr, (device, old): (&str, IpAddr), assigned: &AssignedAddre
     is_on_device && !is_link_local && new != old && new.is_ipv4() == old.is_ipv4()
 }
 
-fn assigned() -> Vec<(String, IpAddr)> {
+fn assigned_addresses() -> Vec<(String, IpAddr)> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|entry| {
         let address = entry.address?;
         let ip =

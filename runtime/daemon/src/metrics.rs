@@ -48,11 +48,13 @@ pub fn render(registry: &Registry) -> String {
 /// The library writes `1.0` and `1e-06` for 1 and 0.000001. Scripts compare values as integers, and another spelling of
 /// a bucket's `le` label would be another series.
 fn with_plain_numbers(line: &str) -> String {
-    let plain = |text: &str| text.parse().ok().filter(|n: &f64| n.is_finite()).map_or(text.into(), |n| n.to_string());
+    let normalize = |text: &str| {
+        text.parse().ok().filter(|number: &f64| number.is_finite()).map_or(text.into(), |number| number.to_string())
+    };
     let Some((series, value)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) else { return line.into() };
     match series.strip_suffix("\"}").and_then(|series| series.rsplit_once("le=\"")) {
-        Some((start, bound)) if start.contains("_bucket{") => format!("{start}le=\"{}\"}} {value}", plain(bound)),
-        _ => format!("{series} {}", plain(value)),
+        Some((start, bound)) if start.contains("_bucket{") => format!("{start}le=\"{}\"}} {value}", normalize(bound)),
+        _ => format!("{series} {}", normalize(value)),
     }
 }
 

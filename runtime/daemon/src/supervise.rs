@@ -33,8 +33,10 @@ const PANIC_LABELS: [(&str, &str); 10] = [
 pub struct Panicked(pub String);
 
 fn record_panic(task: &'static str, about: &str, panic: Box<dyn Any + Send>) -> Panicked {
-    let message =
-        panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
+    let message = panic
+        .downcast_ref::<&str>()
+        .map(|message| (*message).to_owned())
+        .or_else(|| panic.downcast_ref::<String>().cloned());
     let message = message.unwrap_or_else(|| "panic without a message".into());
     let label = PANIC_LABELS.iter().find(|(name, _)| *name == task).map_or(task, |(_, label)| label);
     *PANICS.lock().entry(label).or_default() += 1;

@@ -22,13 +22,13 @@ fn json_response(document: &Value, headers: &[(&str, String)], kind: &str) -> Re
 }
 
 /// Responds with one page of a list and a link to the next.
-fn listed(
-    all: Vec<String>,
+fn list_response(
+    names: Vec<String>,
     query: &str,
     path: &str,
     form: impl Fn(Vec<String>) -> Value,
 ) -> Result<Response<Body>, RegistryError> {
-    let page = page(all, query);
+    let page = page(names, query);
     let next = page.next.map(|next| (LINK.as_str(), format!("<{path}?{next}>; rel=\"next\"")));
     json_response(&form(page.items), next.as_slice(), "application/json")
 }
@@ -44,7 +44,7 @@ impl<N: NameStore> Registry<N> {
         }
         let tags = entries.into_iter().filter_map(|entry| entry.name.tag).collect();
         let path = format!("/v2/{}/tags/list", repository.path);
-        listed(tags, query, &path, |tags| json!({"name": repository.path, "tags": tags}))
+        list_response(tags, query, &path, |tags| json!({"name": repository.path, "tags": tags}))
     }
 
     /// Lists all non-empty repositories by their client-facing names.
@@ -61,7 +61,7 @@ impl<N: NameStore> Registry<N> {
 
     pub(crate) fn catalog(&self, seen: Vec<Repository>, query: &str) -> Result<Response<Body>, RegistryError> {
         let paths = seen.into_iter().map(|repository| repository.path).collect();
-        listed(paths, query, "/v2/_catalog", |paths| json!({"repositories": paths}))
+        list_response(paths, query, "/v2/_catalog", |paths| json!({"repositories": paths}))
     }
 
     /// Lists the manifests whose subject is this one, such as signatures and SBOMs.

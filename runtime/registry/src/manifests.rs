@@ -255,11 +255,11 @@ impl<N: NameStore> Registry<N> {
 }
 
 fn unknown(repository: &Repository, reference: &Reference) -> RegistryError {
-    let what = match reference {
+    let subject = match reference {
         Reference::Tag(tag) => format!("tag {tag}"),
         Reference::Digest(digest) => format!("manifest {digest}"),
     };
-    RegistryError::new(ErrorCode::ManifestUnknown, format!("{} has no {what}", repository.path))
+    RegistryError::new(ErrorCode::ManifestUnknown, format!("{} has no {subject}", repository.path))
 }
 
 #[cfg(test)]

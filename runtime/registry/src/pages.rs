@@ -21,19 +21,19 @@ fn decode(text: &str) -> String {
 }
 
 /// Returns the page that a query selects.
-pub fn page(mut all: Vec<String>, query: &str) -> Page {
-    all.sort();
-    all.dedup();
+pub fn page(mut names: Vec<String>, query: &str) -> Page {
+    names.sort();
+    names.dedup();
     if let Some(last) = value(query, "last") {
-        all.retain(|item| *item > last);
+        names.retain(|item| *item > last);
     }
     let Some(count) = value(query, "n").and_then(|text| text.parse::<usize>().ok()) else {
-        return Page { items: all, next: None };
+        return Page { items: names, next: None };
     };
-    let more = all.len() > count;
-    all.truncate(count);
-    let next = all.last().filter(|_| more).map(|last| format!("n={count}&last={last}"));
-    Page { items: all, next }
+    let has_more = names.len() > count;
+    names.truncate(count);
+    let next = names.last().filter(|_| has_more).map(|last| format!("n={count}&last={last}"));
+    Page { items: names, next }
 }
 
 #[cfg(test)]

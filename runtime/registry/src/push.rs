@@ -31,7 +31,7 @@ fn empty_response(status: StatusCode, headers: &[(&str, &str)]) -> Result<Respon
     response.body(body("")).map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-fn created(repository: &Repository, blob: &Digest) -> Result<Response<Body>, RegistryError> {
+fn created_response(repository: &Repository, blob: &Digest) -> Result<Response<Body>, RegistryError> {
     let location = format!("/v2/{}/blobs/{blob}", repository.path);
     empty_response(StatusCode::CREATED, &[(LOCATION.as_str(), &location), (DIGEST, blob.as_str())])
 }
@@ -84,7 +84,7 @@ impl<N: NameStore> Registry<N> {
             let blob = digest(&wanted)?;
             if self.has(&from.family, &blob).await? {
                 self.held.hold(&repository.family, &blob, Instant::now());
-                return created(repository, &blob);
+                return created_response(repository, &blob);
             }
         }
 
@@ -172,6 +172,6 @@ impl<N: NameStore> Registry<N> {
         })
         .await??;
 
-        created(repository, blob)
+        created_response(repository, blob)
     }
 }

@@ -49,10 +49,11 @@ pub enum Permission {
 
 /// Whether this is a valid name component: letters and digits, separated by `.`, `_`, `__` or any number of `-`.
 fn is_part(part: &str) -> bool {
-    let between: Vec<&str> = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit()).collect();
+    let between: Vec<&str> =
+        part.split(|character: char| character.is_ascii_lowercase() || character.is_ascii_digit()).collect();
     let [first, inner @ .., last] = between.as_slice() else { return false };
-    let good = |text: &&str| matches!(*text, "" | "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
-    first.is_empty() && last.is_empty() && inner.iter().all(good)
+    let is_separator = |text: &&str| matches!(*text, "" | "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
+    first.is_empty() && last.is_empty() && inner.iter().all(is_separator)
 }
 
 impl Repository {
@@ -61,8 +62,9 @@ impl Repository {
         if path.len() > 255 || !path.split('/').all(is_part) {
             return None;
         }
-        let of_another = path.split_once('/').is_some_and(|(first, _)| first.contains('.') || first == "localhost");
-        let family = if of_another { path.to_owned() } else { format!("{LOCAL_REGISTRY}/{path}") };
+        let is_other_registry =
+            path.split_once('/').is_some_and(|(first, _)| first.contains('.') || first == "localhost");
+        let family = if is_other_registry { path.to_owned() } else { format!("{LOCAL_REGISTRY}/{path}") };
         Some(Repository { path: path.strip_prefix(&format!("{LOCAL_REGISTRY}/")).unwrap_or(path).to_owned(), family })
     }
 

@@ -74,8 +74,8 @@ impl Uploads {
             let text = format!("{UPLOADS_MAX} uploads are in progress; try again later");
             return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
         }
-        let own = sessions.values().filter(|session| namespace(&session.family) == namespace(family));
-        if own.count() >= NAMESPACE_UPLOADS_MAX {
+        let namespace_sessions = sessions.values().filter(|session| namespace(&session.family) == namespace(family));
+        if namespace_sessions.count() >= NAMESPACE_UPLOADS_MAX {
             let text =
                 format!("{NAMESPACE_UPLOADS_MAX} uploads are in progress in this namespace; finish or cancel some");
             return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
@@ -153,8 +153,8 @@ impl Uploads {
 
     async fn write(&self, id: &str, mut open: LockedUpload, pieces: Vec<Bytes>) -> Result<LockedUpload, RegistryError> {
         let mut upload = open.take().ok_or_else(|| unknown(id))?;
-        let more: usize = pieces.iter().map(Bytes::len).sum();
-        if upload.bytes() + more as u64 > BLOB_BYTES_MAX {
+        let added_bytes: usize = pieces.iter().map(Bytes::len).sum();
+        if upload.bytes() + added_bytes as u64 > BLOB_BYTES_MAX {
             self.end(id);
             return Err(RegistryError::new(
                 ErrorCode::SizeInvalid,
@@ -163,8 +163,8 @@ impl Uploads {
         }
 
         let written = tokio::task::spawn_blocking(move || {
-            if more > 0 {
-                check_free_space(upload.store(), more)?;
+            if added_bytes > 0 {
+                check_free_space(upload.store(), added_bytes)?;
             }
             pieces.iter().try_for_each(|piece| upload.write(piece))?;
             Ok::<_, RegistryError>(upload)

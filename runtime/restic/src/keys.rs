@@ -61,8 +61,9 @@ impl Password {
         scrypt::scrypt(self.0.as_bytes(), &salt, &params, &mut key).map_err(io::Error::other)?;
 
         let nonce: [u8; 16] = rand::random();
-        let plain = serde_json::to_vec(&self.master_key())?;
-        let encrypted = Aes256CtrPoly1305Aes::new(&key).encrypt(&nonce.into(), &plain[..]).map_err(io::Error::other)?;
+        let plaintext = serde_json::to_vec(&self.master_key())?;
+        let encrypted =
+            Aes256CtrPoly1305Aes::new(&key).encrypt(&nonce.into(), &plaintext[..]).map_err(io::Error::other)?;
 
         Ok(serde_json::to_vec(&KeyFile {
             hostname: None,

@@ -99,7 +99,9 @@ impl Repository {
         snapshot.hostname.clone_from(&options.host);
         snapshot.parent = None;
         snapshot.parents.clear();
-        options.tags.iter().for_each(|tag| snapshot.tags.add(tag.clone()));
+        for tag in &options.tags {
+            snapshot.tags.add(tag.clone());
+        }
         if !is_consistent {
             snapshot.tags.add(INCONSISTENT.into());
         }

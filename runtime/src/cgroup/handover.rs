@@ -46,8 +46,8 @@ type Tree = BTreeMap<PathBuf, Settings>;
 /// # Errors
 /// The limits cannot be saved, or the kernel does not disable a controller.
 pub fn release() -> Result<()> {
-    let Some(own) = own_unified()? else { return Ok(()) };
-    let Some(unit) = own.parent().filter(|_| own.ends_with(CONTROL)) else { return Ok(()) };
+    let Some(current) = own_unified()? else { return Ok(()) };
+    let Some(unit) = current.parent().filter(|_| current.ends_with(CONTROL)) else { return Ok(()) };
     if read_settings(unit).controllers.is_empty() {
         return Ok(());
     }

@@ -39,14 +39,14 @@ struct UnifiedRoot {
 
 impl Layout {
     pub fn of_self() -> Result<Layout> {
-        let (mounts, own) = read_proc()?;
-        Layout::choose(&mounts, &own, |dir| UnifiedRoot {
+        let (mounts, membership) = read_proc()?;
+        Layout::choose(&mounts, &membership, |dir| UnifiedRoot {
             controllers: fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default(),
             writable: access(dir, AccessFlags::W_OK).is_ok(),
         })
     }
 
-    fn choose(mountinfo: &str, own: &str, inspect: impl Fn(&Path) -> UnifiedRoot) -> Result<Layout> {
+    fn choose(mountinfo: &str, membership: &str, inspect: impl Fn(&Path) -> UnifiedRoot) -> Result<Layout> {
         let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
         let mut missing = Vec::new();
         if let Some(mount) = mounts.iter().find(|mount| mount.unified) {
@@ -55,7 +55,7 @@ impl Layout {
             missing = V2_CONTROLLERS.into_iter().filter(is_missing).collect();
             if missing.is_empty() {
                 // Some container managers mount the hierarchy read-only, except for the container's own cgroup.
-                let dir = if root.writable { mount.point.clone() } else { mount.point.join(mount.own(own, "")) };
+                let dir = if root.writable { mount.point.clone() } else { mount.point.join(mount.own(membership, "")) };
                 let group = Cgroup { unified: true, dirs: vec![(String::new(), dir)] };
                 return Ok(Layout { root: group.clone(), base: group });
             }
@@ -67,7 +67,7 @@ impl Layout {
             else {
                 continue;
             };
-            let base = mount.point.join(outside_units(mount.own(own, controller)));
+            let base = mount.point.join(outside_units(mount.own(membership, controller)));
             layout.root.dirs.push((controller.into(), mount.point.clone()));
             layout.base.dirs.push((controller.into(), base));
         }
@@ -77,9 +77,9 @@ impl Layout {
 
 /// The directory of the caller's own cgroup in the version 2 hierarchy, if that is mounted.
 pub(super) fn own_unified() -> Result<Option<PathBuf>> {
-    let (mounts, own) = read_proc()?;
+    let (mounts, membership) = read_proc()?;
     let mount = mounts.lines().filter_map(CgroupMount::parse).find(|mount| mount.unified);
-    Ok(mount.map(|mount| mount.point.join(mount.own(&own, ""))))
+    Ok(mount.map(|mount| mount.point.join(mount.own(&membership, ""))))
 }
 
 fn read_proc() -> Result<(String, String)> {

@@ -386,8 +386,9 @@ impl Cgroup {
 
     /// Detailed statistics; unavailable values are 0.
     pub fn details(&self) -> DetailedStats {
-        let stat =
-            |of: &str, key: &str| self.find(of).map_or(0, |dir| read_keyed(&dir.join(format!("{of}.stat")), key));
+        let stat = |controller: &str, key: &str| {
+            self.find(controller).map_or(0, |dir| read_keyed(&dir.join(format!("{controller}.stat")), key))
+        };
         let [rss, cache, limit] = if self.unified {
             ["anon", "file", "memory.max"]
         } else {

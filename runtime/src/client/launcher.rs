@@ -79,14 +79,14 @@ impl Launcher {
     fn request(&self, dir: &Path, config: &HelperConfig, log: &fs::File) -> io::Result<(u32, UnixStream)> {
         let needs_network = !config.spec.host_network && config.spec.user_ranges.is_none();
         let frame = wire::encode(&SpawnRequest { dir: dir.to_owned(), needs_network })?;
-        let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(READY_TIMEOUT))?;
+        let (parent_end, child_end) = UnixStream::pair()?;
+        parent_end.set_read_timeout(Some(READY_TIMEOUT))?;
         let mut current = self.spawner();
         let spawner = current.take().map_or_else(|| Spawner::start(&self.state_dir, dir, config), Ok)?;
         let pid = spawner.process.id();
-        let sent = wire::send(spawner.socket.as_raw_fd(), &frame, &[theirs.as_raw_fd(), log.as_raw_fd()]);
+        let sent = wire::send(spawner.socket.as_raw_fd(), &frame, &[child_end.as_raw_fd(), log.as_raw_fd()]);
         *current = sent.is_ok_and(|count| count == frame.len()).then_some(spawner);
-        Ok((pid, ours))
+        Ok((pid, parent_end))
     }
 
     /// Waits for the helper's PID. A spawner that has exited or hangs is dropped.
@@ -101,7 +101,7 @@ impl Launcher {
 
 impl Spawner {
     fn start(state_dir: &Path, pod_dir: &Path, config: &HelperConfig) -> io::Result<Spawner> {
-        let (socket, theirs) = UnixStream::pair()?;
+        let (socket, child_end) = UnixStream::pair()?;
         socket.set_write_timeout(Some(READY_TIMEOUT))?;
         let process = Command::new(program::path(state_dir)?)
             .arg0(SPAWNER)
@@ -109,7 +109,7 @@ impl Spawner {
             .arg(" ".repeat(pod_dir.as_os_str().len() + POD_ID_BYTES_MAX))
             .current_dir("/")
             .env_clear()
-            .stdin(OwnedFd::from(theirs))
+            .stdin(OwnedFd::from(child_end))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;

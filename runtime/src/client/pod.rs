@@ -137,9 +137,11 @@ impl Pod {
     /// Waits until a container exits. Fails if the helper exits first.
     pub async fn wait_exit(&self, id: &str) -> Result<ContainerState> {
         let mut states = self.watch();
-        let ended =
-            |state: &PodState| state.gone || state.containers.iter().any(|c| c.id == id && c.phase == Phase::Exited);
-        let _ = states.wait_for(ended).await;
+        let has_exited = |state: &PodState| {
+            state.gone
+                || state.containers.iter().any(|container| container.id == id && container.phase == Phase::Exited)
+        };
+        let _ = states.wait_for(has_exited).await;
         match self.container(id) {
             Some(state) if state.phase == Phase::Exited => Ok(state),
             _ => Err(Error::HelperGone { pod: self.spec().id.clone(), cause: "the connection was closed".into() }),
@@ -216,9 +218,11 @@ impl Pod {
             }
         };
         // Ensures that the next state the caller reads includes the container.
-        let known =
-            |state: &PodState| state.gone || state.containers.iter().any(|c| c.id == id && c.phase != Phase::Starting);
-        let _ = self.watch().wait_for(known).await;
+        let is_known = |state: &PodState| {
+            state.gone
+                || state.containers.iter().any(|container| container.id == id && container.phase != Phase::Starting)
+        };
+        let _ = self.watch().wait_for(is_known).await;
 
         let poststart = move || hooks.run(HookStage::Poststart, Some(pid)).map_err(Error::Hook);
         if has_hooks && let Err(error) = blocking(poststart).await {
@@ -340,8 +344,8 @@ impl Pod {
     }
 
     /// Sends a signal to a container's first process, or to all of its processes.
-    pub async fn signal(&self, id: &str, signal: i32, all: bool) -> Result<()> {
-        let request = Request::Signal { container: id.to_owned(), signal, all };
+    pub async fn signal(&self, id: &str, signal: i32, all_processes: bool) -> Result<()> {
+        let request = Request::Signal { container: id.to_owned(), signal, all: all_processes };
         self.send_request(&request, &[]).await?.reply().await.map(drop)
     }
 

@@ -41,7 +41,11 @@ pub struct RecoveredPod {
 }
 
 /// A pod's directory, helper configuration and containers.
-type StoredPod = (PathBuf, HelperConfig, BTreeMap<String, ContainerSpec>);
+struct StoredPod {
+    dir: PathBuf,
+    config: HelperConfig,
+    containers: BTreeMap<String, ContainerSpec>,
+}
 
 impl Runtime {
     /// Opens the directories (created if missing) and the cgroup. Needs root.
@@ -200,27 +204,27 @@ impl Runtime {
         let dir = self.pod_dir(id);
         let config = read_json::<HelperConfig>(&dir.join(CONFIG_FILE))?;
         let containers = containers_in(&dir);
-        Some(self.revive((dir, config, containers)).await)
+        Some(self.revive(StoredPod { dir, config, containers }).await)
     }
 
     /// Creates the handle for a stored pod, first killing what is left of a dead one.
-    async fn revive(&self, (dir, config, containers): StoredPod) -> RecoveredPod {
-        let alive = crate::wire::connect(&dir).is_ok();
+    async fn revive(&self, StoredPod { dir, config, containers }: StoredPod) -> RecoveredPod {
+        let is_alive = crate::wire::connect(&dir).is_ok();
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
         let _ = config.cgroup.freeze(false);
         // Earlier versions set it on the pod.
         if let Err(error) = config.cgroup.set_oom_group(false) {
             tracing::warn!(pod = %config.spec.name, "an OOM kill may stop all of the pod's containers: {error}");
         }
-        if !alive {
+        if !is_alive {
             kill_pod(&dir, &config);
         }
-        let pod = Pod::new(self.inner.clone(), dir, config, None, alive);
+        let pod = Pod::new(self.inner.clone(), dir, config, None, is_alive);
         pod.adopt(&containers);
-        if alive {
+        if is_alive {
             pod.synced().await;
         }
-        RecoveredPod { pod, alive, containers }
+        RecoveredPod { pod, alive: is_alive, containers }
     }
 
     fn find_pods(&self) -> Result<Vec<StoredPod>> {
@@ -232,7 +236,7 @@ impl Runtime {
                 continue;
             };
             let containers = containers_in(&dir);
-            found.push((dir, config, containers));
+            found.push(StoredPod { dir, config, containers });
         }
         Ok(found)
     }

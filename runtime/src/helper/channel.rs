@@ -18,15 +18,15 @@ pub fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?)
 }
 
-/// Forks a child into the PID namespace of `of` (or the helper's own). 0 in the child.
+/// Forks a child into the PID namespace of `pid_namespace` (or the helper's own). 0 in the child.
 pub fn fork_into(pid_namespace: Option<i32>, flags: libc::c_int) -> io::Result<libc::pid_t> {
-    let Some(of) = pid_namespace else { return sys::clone(flags) };
-    let theirs = fs::File::open(format!("/proc/{of}/ns/pid"))?;
-    let ours = fs::File::open("/proc/self/ns/pid")?;
-    setns(theirs.as_fd(), CloneFlags::CLONE_NEWPID)?;
+    let Some(target_pid) = pid_namespace else { return sys::clone(flags) };
+    let target_namespace = fs::File::open(format!("/proc/{target_pid}/ns/pid"))?;
+    let current_namespace = fs::File::open("/proc/self/ns/pid")?;
+    setns(target_namespace.as_fd(), CloneFlags::CLONE_NEWPID)?;
     let result = sys::clone(flags);
     if !matches!(result, Ok(0)) {
-        setns(ours.as_fd(), CloneFlags::CLONE_NEWPID)?;
+        setns(current_namespace.as_fd(), CloneFlags::CLONE_NEWPID)?;
     }
     result
 }
@@ -78,16 +78,16 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
     let empty = pod_dir.join("empty");
     fs::create_dir_all(&empty)?;
 
-    let (mut ours, theirs) = UnixStream::pair()?;
+    let (mut parent_end, child_end) = UnixStream::pair()?;
     let pid = fork_into(None, libc::CLONE_NEWPID)?;
     if pid == 0 {
-        if let Err(error) = confine_pause(&empty, theirs.as_raw_fd()) {
-            let _ = write!(&theirs, "{error}");
+        if let Err(error) = confine_pause(&empty, child_end.as_raw_fd()) {
+            let _ = write!(&child_end, "{error}");
             // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(1) }
         }
 
-        drop(theirs);
+        drop(child_end);
         let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
         let _ = nix::sys::prctl::set_name(c"skiff-pause");
         let mut children = SigSet::empty();
@@ -98,8 +98,8 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
         }
     }
 
-    drop(theirs);
-    let error = io::read_to_string(&mut ours)?;
+    drop(child_end);
+    let error = io::read_to_string(&mut parent_end)?;
     if error.is_empty() { Ok(pid) } else { Err(io::Error::other(error)) }
 }
 

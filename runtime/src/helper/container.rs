@@ -55,7 +55,7 @@ impl Container {
     ) -> io::Result<Container> {
         let spec = &request.spec;
         let log = spec.log.as_ref().map(Log::open).transpose()?;
-        let (ours, theirs) = channel()?;
+        let (parent_end, child_end) = channel()?;
 
         let mut outputs = Vec::new();
         let mut stdin = None;
@@ -78,15 +78,15 @@ impl Container {
             stdio = ends.try_into().ok();
         }
 
-        let own_pids = !pod.host_pid && init_of.is_none();
-        let flags = libc::CLONE_NEWNS | if own_pids { libc::CLONE_NEWPID } else { 0 };
+        let has_own_pids = !pod.host_pid && init_of.is_none();
+        let flags = libc::CLONE_NEWNS | if has_own_pids { libc::CLONE_NEWPID } else { 0 };
         let pid = fork_into(init_of, flags)?;
         if pid == 0 {
-            let Err(error) = init::container(&request, pod, pod_dir, sandbox, stdio, &theirs);
-            init::fail(&theirs, &error);
+            let Err(error) = init::container(&request, pod, pod_dir, sandbox, stdio, &child_end);
+            init::fail(&child_end, &error);
         }
 
-        sys::set_nonblocking(ours.as_raw_fd())?;
+        sys::set_nonblocking(parent_end.as_raw_fd())?;
         let state = ContainerState {
             id: spec.id.clone(),
             phase: Phase::Starting,
@@ -101,7 +101,7 @@ impl Container {
         Ok(Container {
             request,
             state,
-            channel: Some(ours),
+            channel: Some(parent_end),
             waiter: None,
             outputs,
             stdin,
@@ -134,8 +134,8 @@ impl Container {
     /// Flushes pending output to attached clients, and drops disconnected or stalled ones.
     pub fn flush_clients(&mut self) {
         self.attached.retain_mut(AttachedClient::flush_all);
-        let over = self.outputs.iter().all(|output| output.fd.is_none());
-        if over && self.channel.is_none() {
+        let is_drained = self.outputs.iter().all(|output| output.fd.is_none());
+        if is_drained && self.channel.is_none() {
             self.attached.retain(|client| client.waiting().next().is_some());
         }
     }
@@ -185,7 +185,9 @@ impl Container {
 
     /// Reads what the exited process left in its pipes.
     pub fn drain_outputs(&mut self) {
-        (0..self.outputs.len()).for_each(|index| self.pump(index, true));
+        for index in 0..self.outputs.len() {
+            self.pump(index, true);
+        }
     }
 
     /// Attaches an output-only client.

@@ -59,10 +59,10 @@ impl Rule {
 
 /// Applies the filter to a leaf cgroup. Returns false if the host lacks or denies device filtering; mounts must then be
 /// `nodev`.
-pub fn confine(cgroup: &Cgroup, given: &[Device]) -> io::Result<bool> {
+pub fn confine(cgroup: &Cgroup, devices: &[Device]) -> io::Result<bool> {
     let open =
         DEFAULT_DEVICES.map(|(major, minor)| Ok(Rule { is_block: false, major, minor, read: true, write: true }));
-    let rules = open.into_iter().chain(given.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
+    let rules = open.into_iter().chain(devices.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
     let Some(dir) = cgroup.find("devices") else { return Ok(false) };
     let Err(error) = (if cgroup.unified { attach(dir, &rules) } else { write_v1_rules(dir, &rules) }) else {
         return Ok(true);
@@ -112,24 +112,24 @@ fn program(rules: &[Rule]) -> Vec<Instruction> {
     let skip_if_any = |register, mask, count| Instruction(0x45, register, count, mask);
     let verdict = |value| [Instruction(0xb7, 0, 0, value), Instruction(0x95, 0, 0, 0)];
 
-    let mut all = vec![load(access, 0), load(kind, 0), load(major, 1), load(minor, 2)];
-    all.extend([shift_right(access, 16), and(access, !MKNOD), and(kind, 0xffff), skip_unless(access, 0, 2)]);
-    all.extend(verdict(1));
+    let mut instructions = vec![load(access, 0), load(kind, 0), load(major, 1), load(minor, 2)];
+    instructions.extend([shift_right(access, 16), and(access, !MKNOD), and(kind, 0xffff), skip_unless(access, 0, 2)]);
+    instructions.extend(verdict(1));
 
     for rule in rules {
         let rest = 2 + i16::from(rule.minor.is_some());
         let denied = if rule.read { 0 } else { READ } | if rule.write { 0 } else { WRITE };
-        all.extend((denied != 0).then(|| skip_if_any(access, denied, rest + 2)));
-        all.extend([
+        instructions.extend((denied != 0).then(|| skip_if_any(access, denied, rest + 2)));
+        instructions.extend([
             skip_unless(kind, if rule.is_block { BLOCK } else { CHARACTER }, rest + 1),
             skip_unless(major, rule.major, rest),
         ]);
-        all.extend(rule.minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
-        all.extend(verdict(1));
+        instructions.extend(rule.minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
+        instructions.extend(verdict(1));
     }
 
-    all.extend(verdict(0));
-    all
+    instructions.extend(verdict(0));
+    instructions
 }
 
 /// Attaches the program for the lifetime of the cgroup. Programs of ancestor cgroups still apply (bpf(2)).

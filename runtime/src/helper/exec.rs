@@ -35,9 +35,9 @@ impl Exec {
         stdio: init::Stdio,
         connection: u64,
     ) -> io::Result<Exec> {
-        let (ours, theirs) = channel()?;
-        let own_pids = !pod.host_pid;
-        let pid = fork_into(own_pids.then_some(container.state.pid), 0)?;
+        let (parent_end, child_end) = channel()?;
+        let has_own_pids = !pod.host_pid;
+        let pid = fork_into(has_own_pids.then_some(container.state.pid), 0)?;
         if pid == 0 {
             // The mount namespace is entered by the container's PID in the helper's /proc, which is still mounted here.
             let request = &container.request;
@@ -49,20 +49,21 @@ impl Exec {
             let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
             let error = match init::join(request, container.state.pid).and_then(enter) {
                 Ok(()) => {
-                    let Err(error) = init::become_program(&request.spec, &program, &pod.hostname, None, stdio, &theirs);
+                    let Err(error) =
+                        init::become_program(&request.spec, &program, &pod.hostname, None, stdio, &child_end);
                     error
                 }
                 Err(error) => error,
             };
-            init::fail(&theirs, &error);
+            init::fail(&child_end, &error);
         }
 
-        sys::set_nonblocking(ours.as_raw_fd())?;
+        sys::set_nonblocking(parent_end.as_raw_fd())?;
         Ok(Exec {
             pid,
             container: spec.container.clone(),
             connection,
-            channel: Some(ours),
+            channel: Some(parent_end),
             master: None,
             replied: false,
         })
@@ -94,6 +95,6 @@ impl Exec {
 fn session_of(pid: i32) -> Option<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
-    let ended = matches!(fields.next()?, "Z" | "X");
-    (!ended).then(|| fields.nth(2)?.parse().ok()).flatten()
+    let has_exited = matches!(fields.next()?, "Z" | "X");
+    (!has_exited).then(|| fields.nth(2)?.parse().ok()).flatten()
 }

@@ -78,9 +78,9 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
 
     let mut groups = security.groups.clone();
     if let Some(entry) = entry.as_ref().filter(|_| !security.strict_groups) {
-        let member =
+        let is_member =
             |fields: &Vec<&str>| fields.get(3).is_some_and(|names| names.split(',').any(|name| name == entry[0]));
-        groups.extend(groups_of().filter(member).filter_map(|fields| number(fields[2])));
+        groups.extend(groups_of().filter(is_member).filter_map(|fields| number(fields[2])));
     }
     // Without it, a set-group-ID program would let the process shed its primary group and the denials that apply to it.
     groups.push(gid);
@@ -172,7 +172,7 @@ pub fn limit_bounding_set(set: &CapsHashSet) -> Result<(), String> {
 
 /// Second step: switches to the user with exactly the capabilities of `set` that the host has.
 pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
-    let fail = |what: &str, error: io::Error| format!("{what}: {error}");
+    let fail = |action: &str, error: io::Error| format!("{action}: {error}");
     let groups: Vec<Gid> = user.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
     setgroups(&groups).map_err(|error| fail("set supplemental groups", error.into()))?;
 
@@ -194,9 +194,11 @@ pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
 
     let have = caps::read(None, CapSet::Permitted).map_err(|error| format!("read capabilities: {error}"))?;
     let set: CapsHashSet = set.intersection(&have).copied().collect();
-    let none = CapsHashSet::new();
-    caps::set(None, CapSet::Inheritable, &none).map_err(|error| format!("clear inheritable capabilities: {error}"))?;
-    caps::set(None, CapSet::Effective, &none).map_err(|error| format!("clear effective capabilities: {error}"))?;
+    let no_capabilities = CapsHashSet::new();
+    caps::set(None, CapSet::Inheritable, &no_capabilities)
+        .map_err(|error| format!("clear inheritable capabilities: {error}"))?;
+    caps::set(None, CapSet::Effective, &no_capabilities)
+        .map_err(|error| format!("clear effective capabilities: {error}"))?;
     caps::set(None, CapSet::Permitted, &set).map_err(|error| format!("set capabilities: {error}"))?;
     caps::set(None, CapSet::Effective, &set).map_err(|error| format!("set capabilities: {error}"))
 }

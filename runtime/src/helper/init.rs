@@ -48,14 +48,14 @@ pub fn container(
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
     let outer = if sandbox.users.is_some() { &without_host_access(request)? } else { request };
-    let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
-    let filtered = !any_device
+    let allows_any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
+    let is_filtered = !allows_any_device
         && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("create a cgroup namespace: {error}"))?;
     set_process_limits(spec)?;
 
-    let root = mounts::mount_root(outer, pod, pod_dir, sandbox, filtered && sandbox.users.is_none())?;
+    let root = mounts::mount_root(outer, pod, pod_dir, sandbox, is_filtered && sandbox.users.is_none())?;
     let hooks = (!spec.hooks.is_empty()).then(|| Hooks::new(&pod.id, spec, Path::new(&request.dir)));
     if let Some(hooks) = &hooks {
         wait_for_host_hooks(channel).map_err(|error| format!("wait for the hooks on the host: {error}"))??;
@@ -85,12 +85,12 @@ fn set_process_limits(spec: &ContainerSpec) -> Result<(), String> {
 
 /// Has the runtime's owner run its hooks, and returns their result.
 fn wait_for_host_hooks(channel: &OwnedFd) -> io::Result<Result<(), String>> {
-    let (ours, theirs) = super::channel::channel()?;
-    wire::send(channel.as_raw_fd(), b"H", &[theirs.as_raw_fd()])?;
-    drop(theirs);
+    let (parent_end, child_end) = super::channel::channel()?;
+    wire::send(channel.as_raw_fd(), b"H", &[child_end.as_raw_fd()])?;
+    drop(child_end);
 
     let mut packet = vec![0; 32 << 10];
-    match fs::File::from(ours).read(&mut packet)? {
+    match fs::File::from(parent_end).read(&mut packet)? {
         0 => Err(io::Error::other("the start was interrupted")),
         length => Ok(serde_json::from_slice(&packet[..length])?),
     }
@@ -116,7 +116,9 @@ fn without_host_access(request: &StartRequest) -> Result<StartRequest, String> {
 
 /// Enters the pod's user namespace, first transferring ownership of the pipes.
 pub fn enter_users(users: &UserNamespace, security: &Security, stdio: &Stdio) -> Result<(), String> {
-    stdio.iter().flatten().for_each(|end| chown_pipe(end.as_raw_fd(), users.root, users.root));
+    for end in stdio.iter().flatten() {
+        chown_pipe(end.as_raw_fd(), users.root, users.root);
+    }
     users.enter().map_err(|error| format!("enter the pod's user namespace: {error}"))?;
     let user = identity::resolve_here(security)?;
     match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= user_namespace::IDS) {
@@ -183,9 +185,9 @@ fn enter_working_dir(path: &str) -> io::Result<()> {
 /// Drops privileges. Returns the custom seccomp profile that remains to be installed.
 fn drop_privileges<'a>(security: &'a Security, user: &identity::User) -> Result<Option<&'a SeccompProfile>, String> {
     let mut set = identity::capabilities(security)?;
-    let filtered = !security.privileged && !security.seccomp_unconfined;
-    let profile = security.seccomp_profile.as_ref().filter(|_| filtered);
-    let filtered = filtered && profile.is_none();
+    let is_filtered = !security.privileged && !security.seccomp_unconfined;
+    let profile = security.seccomp_profile.as_ref().filter(|_| is_filtered);
+    let is_filtered = is_filtered && profile.is_none();
 
     identity::limit_bounding_set(&set)?;
     if profile.is_some() && !security.no_new_privileges {
@@ -193,14 +195,14 @@ fn drop_privileges<'a>(security: &'a Security, user: &identity::User) -> Result<
         // drops it (capabilities(7)).
         set.insert(caps::Capability::CAP_SYS_ADMIN);
     }
-    if filtered && !security.no_new_privileges {
+    if is_filtered && !security.no_new_privileges {
         seccomp::apply(&set)?;
     }
 
     identity::become_user(user, &set)?;
     if security.no_new_privileges {
         nix::sys::prctl::set_no_new_privs().map_err(|error| format!("set no_new_privs: {error}"))?;
-        if filtered {
+        if is_filtered {
             seccomp::apply(&set)?;
         }
     }
@@ -229,9 +231,9 @@ fn chown_pipe(fd: RawFd, uid: u32, gid: u32) {
     // SAFETY: plain fchown on a descriptor that the caller holds; it fails harmlessly for files that we do not own.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
-        let pipe =
+        let is_pipe =
             libc::fstat(fd, &mut stat) == 0 && matches!(stat.st_mode & libc::S_IFMT, libc::S_IFIFO | libc::S_IFSOCK);
-        if pipe && uid != 0 {
+        if is_pipe && uid != 0 {
             libc::fchown(fd, uid, gid);
         }
     }
@@ -347,13 +349,14 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
         env.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
 
     let path = env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, path)| path.as_str());
-    let direct = program.contains('/');
+    let is_path = program.contains('/');
     let within = |dir: &str| text(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
     let candidates =
-        if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
+        if is_path { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
 
-    let pointers =
-        |all: &[CString]| all.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
+    let pointers = |strings: &[CString]| {
+        strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>()
+    };
     let arguments = pointers(&argv);
     let variables = pointers(&envp);
     // The seccomp profile may deny this call.
@@ -370,7 +373,7 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
         // SAFETY: both lists end with null, and they and their strings outlive the call.
         unsafe { libc::execve(candidate.as_ptr(), arguments.as_ptr(), variables.as_ptr()) };
         match nix::Error::last() {
-            nix::Error::ENOENT | nix::Error::ENOTDIR if !direct => {}
+            nix::Error::ENOENT | nix::Error::ENOTDIR if !is_path => {}
             error => worst = error,
         }
     }
@@ -380,7 +383,7 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
             "exec: {program:?}: no such file or directory: {file:?} exists, but its loader or interpreter is missing \
              from the image"
         )),
-        (nix::Error::ENOENT, None) if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
+        (nix::Error::ENOENT, None) if !is_path => Err(format!("exec: {program:?}: executable file not found in $PATH")),
         (error, _) => Err(format!("exec: {program:?}: {}", describe_exec_error(error))),
     }
 }

@@ -46,9 +46,9 @@ impl Lease {
     }
 
     pub fn state(&self) -> LeaseState {
-        let armed = !matches!(self.phase, Phase::Released);
-        let frozen = matches!(self.phase, Phase::Frozen);
-        LeaseState { armed, frozen, freezes: self.freezes }
+        let is_armed = !matches!(self.phase, Phase::Released);
+        let is_frozen = matches!(self.phase, Phase::Frozen);
+        LeaseState { armed: is_armed, frozen: is_frozen, freezes: self.freezes }
     }
 
     pub fn has_killed(&self) -> bool {
@@ -65,8 +65,9 @@ impl Lease {
 
     fn expire(&mut self) {
         // This stops the watchdog, so that it cannot freeze the containers after a later renewal.
-        let freeze = matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
-        match freeze && self.pod.freeze_children(true).is_ok() {
+        let should_freeze =
+            matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
+        match should_freeze && self.pod.freeze_children(true).is_ok() {
             true => self.freezes += 1,
             false => self.kill(),
         }

@@ -100,7 +100,7 @@ pub fn timestamp(time: std::time::SystemTime) -> String {
     let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let days = since.as_secs() / 86_400;
     let second = since.as_secs() % 86_400;
-    let (year, month, day) = civil(days as i64);
+    let (year, month, day) = civil_date(days as i64);
     let hour = second / 3600;
     let minute = second / 60 % 60;
     let second = second % 60;
@@ -109,7 +109,7 @@ pub fn timestamp(time: std::time::SystemTime) -> String {
 
 /// Converts days since 1970-01-01 to a proleptic Gregorian date. Years are counted from March, so that the leap day
 /// comes last.
-fn civil(day: i64) -> (i64, i64, i64) {
+fn civil_date(day: i64) -> (i64, i64, i64) {
     let day = day + 719_468;
     let era = day.div_euclid(146_097);
     let of_era = day.rem_euclid(146_097);

@@ -214,8 +214,8 @@ fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64, optional: &str
     let size = if size_bytes == 0 { String::new() } else { format!(",size={size_bytes}") };
     let (kind, pages) =
         if page_bytes == 0 { ("tmpfs", String::new()) } else { ("hugetlbfs", format!(",pagesize={page_bytes}")) };
-    let mount_with = |more: &str| {
-        let options = format!("mode={mode:o}{size}{pages}{more}");
+    let mount_with = |extra_options: &str| {
+        let options = format!("mode={mode:o}{size}{pages}{extra_options}");
         mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
     };
 

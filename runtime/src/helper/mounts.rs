@@ -137,32 +137,33 @@ fn idmap_layers(request: &StartRequest, users: &UserNamespace) -> io::Result<()>
     let tree = sys::clone_tree(&layers)?;
     users.idmap(&tree)?;
     sys::attach_tree(&tree, &layers)?;
-    let own = Path::new(&request.dir);
-    create_upper_dirs(own)?;
-    users.chown_to_root(&own.join("upper"))
+    let container_dir = Path::new(&request.dir);
+    create_upper_dirs(container_dir)?;
+    users.chown_to_root(&container_dir.join("upper"))
 }
 
 fn overlay(request: &StartRequest, base: Option<fs::File>, root: &Path, flags: MsFlags) -> Result<(), String> {
-    let own = Path::new(&request.dir);
-    let plain = !request.spec.layers.is_empty();
+    let container_dir = Path::new(&request.dir);
+    let is_plain = !request.spec.layers.is_empty();
     let layers: Vec<String> = request.layers.iter().cloned().chain(base.as_ref().map(sys::fd_path)).collect();
-    mount_layers(request, &layers, own, plain, root, flags).map_err(|error| {
+    mount_layers(request, &layers, container_dir, is_plain, root, flags).map_err(|error| {
         let hint = "the data directory must be on a file system that supports an overlayfs upper layer (ext4, xfs, btrfs, tmpfs)";
         format!("mount the image's {} layers: {error} ({hint})", request.layers.len())
     })
 }
 
-/// Mounts an overlay of the layers at `root`, with its upper directory below `own`.
+/// Mounts an overlay of the layers at `root`, with its upper directory below `container_dir`.
 fn mount_layers(
     request: &StartRequest,
     layers: &[String],
-    own: &Path,
-    plain: bool,
+    container_dir: &Path,
+    is_plain: bool,
     root: &Path,
     flags: MsFlags,
 ) -> io::Result<()> {
-    create_upper_dirs(own)?;
-    Overlay { layers_dir: Path::new(&request.layers_dir), layers, own: Some(own), plain }.mount(root, flags)
+    create_upper_dirs(container_dir)?;
+    Overlay { layers_dir: Path::new(&request.layers_dir), layers, own: Some(container_dir), plain: is_plain }
+        .mount(root, flags)
 }
 
 /// For a volume of layers, mounts them and returns a volume of that directory.
@@ -170,9 +171,9 @@ fn mount_volume_layers(request: &StartRequest, number: usize, volume: &Mount) ->
     if volume.layers.is_empty() {
         return Ok(volume.clone());
     }
-    let own = Path::new(&request.dir).join("volumes").join(number.to_string());
-    let source = own.join("work");
-    mount_layers(request, &volume.layers, &own, false, &source, MsFlags::MS_NODEV)
+    let volume_dir = Path::new(&request.dir).join("volumes").join(number.to_string());
+    let source = volume_dir.join("work");
+    mount_layers(request, &volume.layers, &volume_dir, false, &source, MsFlags::MS_NODEV)
         .map_err(|error| format!("mount the {} layers for {}: {error}", volume.layers.len(), volume.target))?;
     Ok(Mount { source, ..volume.clone() })
 }
@@ -424,7 +425,7 @@ fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
         (volume.no_dir_atime, libc::MOUNT_ATTR_NODIRATIME),
         (volume.read_only && volume.recursive_read_only, libc::MOUNT_ATTR_RDONLY),
     ];
-    let attributes = attributes.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, flag)| all | flag);
+    let attributes = attributes.iter().filter(|(is_set, _)| *is_set).fold(0, |bits, (_, flag)| bits | flag);
     let propagation = if volume.host_to_container || volume.bidirectional { 0 } else { libc::MS_PRIVATE };
     sys::mount_setattr(&tree, attributes, propagation, true)?;
 
@@ -457,11 +458,11 @@ fn shared_copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
 
 /// Runs `work` in another mount namespace. Descriptors that it opens remain valid afterwards.
 fn in_namespace<T>(namespace: &OwnedFd, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let own = fs::File::open("/proc/self/ns/mnt")?;
+    let current_namespace = fs::File::open("/proc/self/ns/mnt")?;
     let cwd = open(Path::new("."))?;
     setns(namespace.as_fd(), CloneFlags::CLONE_NEWNS)?;
     let result = work();
-    setns(own.as_fd(), CloneFlags::CLONE_NEWNS)?;
+    setns(current_namespace.as_fd(), CloneFlags::CLONE_NEWNS)?;
     nix::unistd::fchdir(&cwd)?;
     result
 }

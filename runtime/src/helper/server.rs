@@ -261,7 +261,7 @@ impl Server {
         }
 
         let closed = connection.closed;
-        let abandoned = closed && connection.holds;
+        let is_abandoned = closed && connection.holds;
         for (request, fds) in requests {
             if let Err(error) = self.handle_request(id, request, fds) {
                 self.reply(id, Reply::Failed(error), Vec::new());
@@ -273,7 +273,7 @@ impl Server {
                 exec.kill(self.containers.iter().find(|have| have.state.id == exec.container));
             }
         }
-        if abandoned && self.stopping.is_none() {
+        if is_abandoned && self.stopping.is_none() {
             // The connection is closed, so the reply is discarded.
             let _ = self.stop(id);
         }
@@ -336,13 +336,13 @@ impl Server {
         Ok(input.into_iter().collect())
     }
 
-    fn signal(&mut self, id: &str, signal: i32, all: bool) -> std::result::Result<Reply, String> {
+    fn signal(&mut self, id: &str, signal: i32, all_processes: bool) -> std::result::Result<Reply, String> {
         let container = self.running(id)?;
-        if all && signal == libc::SIGKILL {
+        if all_processes && signal == libc::SIGKILL {
             // With cgroup v1, a frozen process dies only when it is thawed too.
             container.request.cgroup.kill();
         }
-        let pids = if all { container.request.cgroup.pids() } else { vec![container.state.pid] };
+        let pids = if all_processes { container.request.cgroup.pids() } else { vec![container.state.pid] };
         for pid in pids {
             // SAFETY: kill takes no pointers; the processes are this pod's.
             unsafe { libc::kill(pid, signal) };
@@ -499,7 +499,7 @@ impl Server {
 
     /// Reaps all exited children. The exit of a container's main process terminates that container.
     fn reap(&mut self) {
-        let mut changed = false;
+        let mut has_changed = false;
         while let Some((pid, status)) = sys::reap_child() {
             let signal = status.signal().unwrap_or(0);
             let code = status.code().unwrap_or(128 + signal);
@@ -524,10 +524,10 @@ impl Server {
             {
                 self.drain_channel(index);
                 self.handle_exit(index, code, signal);
-                changed = true;
+                has_changed = true;
             }
         }
-        if changed {
+        if has_changed {
             self.publish();
         }
     }
@@ -551,8 +551,8 @@ impl Server {
     fn handle_exit(&mut self, index: usize, code: i32, signal: i32) {
         let container = &mut self.containers[index];
         // In a private PID namespace the kernel has killed the remaining processes; in a shared one the helper must.
-        let joined = !container.request.spec.processes_of.is_empty();
-        if joined || self.config.spec.host_pid || self.config.spec.share_process_namespace {
+        let is_joined = !container.request.spec.processes_of.is_empty();
+        if is_joined || self.config.spec.host_pid || self.config.spec.share_process_namespace {
             container.request.cgroup.kill();
         }
         container.drain_outputs();
@@ -608,7 +608,8 @@ impl Server {
     }
 
     fn publish(&mut self) {
-        let watching: Vec<u64> = self.connections.iter().filter(|(_, c)| c.watches).map(|(id, _)| *id).collect();
+        let watching: Vec<u64> =
+            self.connections.iter().filter(|(_, connection)| connection.watches).map(|(id, _)| *id).collect();
         for id in watching {
             let state = self.state();
             self.reply(id, Reply::State(state), Vec::new());
@@ -628,10 +629,10 @@ impl Server {
     /// Whether the pod was stopped and its last process has exited.
     fn finished(&mut self) -> bool {
         let Some(id) = self.stopping else { return false };
-        let alive = self.pause.is_some()
+        let is_alive = self.pause.is_some()
             || !self.execs.is_empty()
             || self.containers.iter().any(|container| container.state.phase != Phase::Exited);
-        if alive {
+        if is_alive {
             return false;
         }
         self.reply(id, Reply::Done, Vec::new());

@@ -66,7 +66,9 @@ pub fn serve() -> Spawned {
                 return Spawned { dir: request.dir, is_in_cgroup, network };
             }
             Ok(_) => {}
-            Err(error) => drop(write!(status, "\0\0\0\0Estart the pod's helper process: {error}")),
+            Err(error) => {
+                let _ = write!(status, "\0\0\0\0Estart the pod's helper process: {error}");
+            }
         }
 
         drop((status, log, network));
@@ -122,6 +124,8 @@ impl CommandLine {
         // SAFETY: the range is on this process's stack, and nothing borrows it: `std::env::args` copies.
         let memory: &mut [u8] = unsafe { std::slice::from_raw_parts_mut(start, length) };
         memory.fill(0);
-        memory[..length - 1].iter_mut().zip(text).for_each(|(byte, new)| *byte = *new);
+        for (byte, new) in memory[..length - 1].iter_mut().zip(text) {
+            *byte = *new;
+        }
     }
 }

@@ -39,23 +39,23 @@ impl UserNamespace {
     /// that the user namespace owns them. The caller joins those.
     pub fn new(ranges: &Path, pod: &str, make: impl FnOnce() -> crate::Result<()>) -> io::Result<UserNamespace> {
         let (root, lock) = reserve_range(ranges, pod)?;
-        let (ours, mut theirs) = UnixStream::pair()?;
+        let (parent_end, mut child_end) = UnixStream::pair()?;
         let pid = sys::clone(libc::CLONE_NEWUSER)?;
         if pid == 0 {
-            drop(ours);
-            let result = theirs
+            drop(parent_end);
+            let result = child_end
                 .read_exact(&mut [0])
                 .and_then(|()| become_root())
                 .and_then(|()| make().map_err(io::Error::other));
-            let _ = theirs.write_all(result.map_or_else(|error| error.to_string(), |()| READY.into()).as_bytes());
-            let _ = theirs.shutdown(std::net::Shutdown::Write);
-            let _ = theirs.read_exact(&mut [0]);
+            let _ = child_end.write_all(result.map_or_else(|error| error.to_string(), |()| READY.into()).as_bytes());
+            let _ = child_end.shutdown(std::net::Shutdown::Write);
+            let _ = child_end.read_exact(&mut [0]);
             // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(0) }
         }
 
-        drop(theirs);
-        let namespace = adopt(pid, root, ours);
+        drop(child_end);
+        let namespace = adopt(pid, root, parent_end);
         nix::sys::wait::waitpid(Pid::from_raw(pid), None)?;
         Ok(UserNamespace { root, namespace: namespace?, _lock: lock })
     }
@@ -86,7 +86,8 @@ pub fn as_root_of<T>(users: Option<&UserNamespace>, work: impl FnOnce() -> Resul
         setfsuid(Uid::from_raw(id));
         setfsgid(Gid::from_raw(id));
         // Changing the fsuid has dropped the file capabilities.
-        let raised = caps::read(None, CapSet::Permitted).and_then(|all| caps::set(None, CapSet::Effective, &all));
+        let raised =
+            caps::read(None, CapSet::Permitted).and_then(|permitted| caps::set(None, CapSet::Effective, &permitted));
         raised.map_err(|error| format!("keep capabilities: {error}"))
     };
     switch(users.root)?;

@@ -115,8 +115,8 @@ impl ImageStore {
         let mut layers = Vec::new();
         for (index, name) in image.layers.iter().enumerate() {
             let (digest, size) = self.store_part(parts, name.as_ref(), None)?;
-            let plain = blob.rootfs.diff_ids.get(index).is_some_and(|diff_id| diff_id == digest.as_str());
-            let media_type = if plain { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
+            let is_uncompressed = blob.rootfs.diff_ids.get(index).is_some_and(|diff_id| diff_id == digest.as_str());
+            let media_type = if is_uncompressed { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
             layers.push(Descriptor { media_type, digest: digest.to_string(), size, ..Descriptor::default() });
         }
         let config = Descriptor {
@@ -195,14 +195,14 @@ impl ImageStore {
             Manifest { schema_version: 2, media_type: INDEX_TYPE.into(), manifests: entries, ..Manifest::default() };
         let index = serde_json::to_vec(&index).map_err(|error| format_error(&error.to_string()))?;
 
-        let what = || format!("write the archive of {root}");
+        let action = || format!("write the archive of {root}");
         let mut tar = tar::Builder::new(target);
         let mut put = |name: &str, size: u64, content: &mut dyn Read| {
             let mut header = tar::Header::new_gnu();
             header.set_size(size);
             header.set_mode(0o644);
             header.set_mtime(0);
-            tar.append_data(&mut header, name, content).context(what)
+            tar.append_data(&mut header, name, content).context(action)
         };
 
         let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
@@ -215,7 +215,7 @@ impl ImageStore {
             put(&format!("blobs/sha256/{}", digest.hex()), size, &mut io::BufReader::new(file))?;
         }
 
-        tar.into_inner().and_then(|mut target| target.flush()).context(what)
+        tar.into_inner().and_then(|mut target| target.flush()).context(action)
     }
 }
 
@@ -248,12 +248,12 @@ struct Part {
 
 impl Parts {
     fn read(source: impl Read, dir: &Path) -> Result<Parts> {
-        let what = || "read the image archive".to_owned();
+        let action = || "read the image archive".to_owned();
         let mut files = BTreeMap::new();
         let mut links: Vec<(PathBuf, PathBuf)> = Vec::new();
         let mut remaining_bytes = CONTENT_BYTES_MAX;
-        let mut archive = tar::Archive::new(TarGuard::new(decompress(source).context(what)?));
-        for (number, entry) in archive.entries().context(what)?.enumerate() {
+        let mut archive = tar::Archive::new(TarGuard::new(decompress(source).context(action)?));
+        for (number, entry) in archive.entries().context(action)?.enumerate() {
             if number >= PARTS_MAX {
                 return Err(format_error(&format!("it has more than {PARTS_MAX} entries")));
             }
@@ -262,11 +262,11 @@ impl Parts {
                 // The tar library's error quotes the bytes it found, which is useless for a file that is not an
                 // archive.
                 Err(_) if number == 0 => return Err(not_an_archive()),
-                entry => entry.context(what)?,
+                entry => entry.context(action)?,
             };
 
-            let name = sys::clean(&entry.path().context(what)?);
-            let link = entry.link_name().context(what)?.map(|link| link.into_owned());
+            let name = sys::clean(&entry.path().context(action)?);
+            let link = entry.link_name().context(action)?.map(|link| link.into_owned());
             match (entry.header().entry_type(), link) {
                 (tar::EntryType::Regular, _) => {
                     let place = dir.join(number.to_string());

@@ -38,12 +38,12 @@ impl Digest {
         Digest(format!("sha256:{hex}"))
     }
 
-    /// Fails unless this digest, computed from `what`, equals `expected`.
-    pub(super) fn verify(&self, expected: &Digest, what: &str) -> Result<()> {
+    /// Fails unless this digest, computed from `subject`, equals `expected`.
+    pub(super) fn verify(&self, expected: &Digest, subject: &str) -> Result<()> {
         if self == expected {
             return Ok(());
         }
-        Err(Error::Digest { what: what.into(), expected: expected.to_string(), actual: self.to_string() })
+        Err(Error::Digest { what: subject.into(), expected: expected.to_string(), actual: self.to_string() })
     }
 
     /// With its algorithm.

@@ -15,10 +15,10 @@ pub fn read(text: &str) -> Option<Duration> {
     };
     let mut seconds = 0.0;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
         let number: f64 = rest[..digits].parse().ok()?;
         let after = &rest[digits..];
-        let unit = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let unit = after.find(|character: char| character.is_ascii_digit()).unwrap_or(after.len());
         seconds += number * UNITS.iter().find(|(name, _)| *name == &after[..unit])?.1;
         rest = &after[unit..];
     }

@@ -171,13 +171,13 @@ fn choose_for<'m>(manifests: &'m [Descriptor], architecture: &str) -> Option<&'m
     let fits = |entry: &&Descriptor| {
         entry.platform.as_ref().is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
     };
-    let plain = |entry: &&Descriptor| entry.platform.is_none();
+    let has_no_platform = |entry: &&Descriptor| entry.platform.is_none();
     // The baseline runs on every CPU; `amd64/v4` does not.
     let level = |entry: &&'m Descriptor| {
         let variant = entry.platform.as_ref().map_or("", |platform| platform.variant.trim_start_matches('v'));
         if matches!((architecture, variant), ("amd64", "1") | ("arm64", "8")) { "" } else { variant }
     };
-    manifests.iter().filter(fits).min_by_key(level).or_else(|| manifests.iter().find(plain))
+    manifests.iter().filter(fits).min_by_key(level).or_else(|| manifests.iter().find(has_no_platform))
 }
 
 #[cfg(test)]

@@ -48,10 +48,11 @@ impl ImageName {
         let repository = if is_official { format!("library/{repository}") } else { repository };
 
         let part_ok = |part: &str| {
-            let edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-            let inner =
+            let is_edge =
+                |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+            let is_inner =
                 |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'.' | b'_' | b'-');
-            edge(part.bytes().next()) && edge(part.bytes().last()) && part.bytes().all(inner)
+            is_edge(part.bytes().next()) && is_edge(part.bytes().last()) && part.bytes().all(is_inner)
         };
         if path.is_empty() || !repository.split('/').all(part_ok) || repository.len() > 255 {
             return Err(bad("a repository is made of lower-case letters, digits and . _ - in parts separated by /"));
@@ -65,10 +66,10 @@ impl ImageName {
         }
 
         let tag_ok = |tag: &str| {
-            let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+            let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             (1..=128).contains(&tag.len())
-                && tag.bytes().next().is_some_and(word)
-                && tag.bytes().all(|byte| word(byte) || byte == b'.' || byte == b'-')
+                && tag.bytes().next().is_some_and(is_word)
+                && tag.bytes().all(|byte| is_word(byte) || byte == b'.' || byte == b'-')
         };
         if tag.is_some_and(|tag| !tag_ok(tag)) {
             return Err(bad("a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _"));

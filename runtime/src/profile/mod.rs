@@ -116,7 +116,7 @@ impl SeccompProfile {
         }
 
         program.push(verdict(action(&document.default_action, document.default_errno_ret)?));
-        let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|bit| all | bit))?;
+        let flags = document.flags.iter().flatten().try_fold(0, |bits, name| flag(name).map(|bit| bits | bit))?;
         Ok(SeccompProfile { flags, program })
     }
 
@@ -214,14 +214,14 @@ impl Rule {
             return Err(InvalidProfile::DockerExtension);
         }
 
-        let all = self.args.as_deref().unwrap_or_default();
-        if all.is_empty() {
+        let arguments = self.args.as_deref().unwrap_or_default();
+        if arguments.is_empty() {
             return Ok(vec![vec![verdict(action)]]);
         }
-        let repeats = all
+        let repeats = arguments
             .iter()
             .enumerate()
-            .any(|(at, comparison)| all[..at].iter().any(|other| other.index == comparison.index));
+            .any(|(at, comparison)| arguments[..at].iter().any(|other| other.index == comparison.index));
         let body = |comparisons: &[Comparison]| {
             // Built backwards, so that each comparison knows its distance to the last instruction, which starts the
             // next rule.
@@ -229,7 +229,7 @@ impl Rule {
                 Ok([comparison.or_skip(rest.len() as u8 - 1)?, rest].concat())
             })
         };
-        all.chunks(if repeats { 1 } else { all.len() }).map(body).collect()
+        arguments.chunks(if repeats { 1 } else { arguments.len() }).map(body).collect()
     }
 }
 

@@ -98,14 +98,14 @@ const ARM: &str = "
 /// Returns this host's 32-bit compatibility architecture (`AUDIT_ARCH_*`) and the numbers of its restricted system
 /// calls.
 pub fn compat() -> Option<(u32, SyscallNumbers)> {
-    let (arch, own) = match std::env::consts::ARCH {
+    let (arch, arch_calls) = match std::env::consts::ARCH {
         "x86_64" => (0x4000_0003, I386),
         "aarch64" => (0x4000_0028, ARM),
         _ => return None,
     };
-    let pairs = own.split_whitespace().filter_map(|pair| pair.split_once('='));
-    let own = pairs.filter_map(|(name, number)| Some((name, number.parse().ok()?)));
-    Some((arch, own.chain(COMMON.split_whitespace().zip(FIRST_COMMON..)).collect()))
+    let pairs = arch_calls.split_whitespace().filter_map(|pair| pair.split_once('='));
+    let arch_calls = pairs.filter_map(|(name, number)| Some((name, number.parse().ok()?)));
+    Some((arch, arch_calls.chain(COMMON.split_whitespace().zip(FIRST_COMMON..)).collect()))
 }
 
 /// System call numbers by name.
@@ -122,9 +122,9 @@ pub fn native() -> Option<(u32, &'static str)> {
 
 /// Returns the native system call numbers by name.
 pub fn numbers() -> SyscallNumbers {
-    let (_, own) = native().unwrap_or_default();
-    let all = own.split_whitespace().zip(0..).chain(COMMON.split_whitespace().zip(FIRST_COMMON..));
-    all.filter(|(name, _)| *name != "-").collect()
+    let (_, arch_calls) = native().unwrap_or_default();
+    let numbered = arch_calls.split_whitespace().zip(0..).chain(COMMON.split_whitespace().zip(FIRST_COMMON..));
+    numbered.filter(|(name, _)| *name != "-").collect()
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub fn write(first: &Pass, pause: &dyn Pause, output: &mut dyn Write) -> io::Res
     append_changed(&mut tar, first)?;
 
     let (second, is_consistent) = first.second(pause, None, |second| {
-        append_bytes(&mut tar, REMOVED, &removed(first, &second))?;
+        append_bytes(&mut tar, REMOVED, &list_removed(first, &second))?;
         append_changed(&mut tar, &second).map(|()| second)
     })?;
 
@@ -110,7 +110,7 @@ fn append_bytes(tar: &mut Builder, name: &str, bytes: &[u8]) -> io::Result<()> {
     tar.append_data(&mut header(&stat, EntryType::Regular), name, bytes)
 }
 
-fn removed(first: &Pass, second: &Pass) -> Vec<u8> {
+fn list_removed(first: &Pass, second: &Pass) -> Vec<u8> {
     let is_removed = |old: &&Entry| second.find(&old.path).is_none_or(|new| new.stat.format() != old.stat.format());
     let paths = first.entries().filter(is_removed).map(|old| Path::new(DATA).join(&old.path));
     paths.map(|path| path.into_os_string().into_encoded_bytes()).collect::<Vec<_>>().join(&0)

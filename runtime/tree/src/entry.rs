@@ -113,8 +113,8 @@ impl Entry {
 
     /// The ranges of the file that make up its content, packed or not.
     pub fn extents(&self) -> impl Iterator<Item = Range<u64>> {
-        let whole = (self.packed().is_none() && self.stat.size > 0).then_some(0..self.stat.size);
-        self.packed().unwrap_or_default().iter().cloned().chain(whole)
+        let full_range = (self.packed().is_none() && self.stat.size > 0).then_some(0..self.stat.size);
+        self.packed().unwrap_or_default().iter().cloned().chain(full_range)
     }
 
     /// The length of the content.

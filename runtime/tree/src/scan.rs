@@ -56,7 +56,7 @@ struct Unfinished {
 
 /// A directory that the walk is in.
 struct Level {
-    own: Unfinished,
+    unfinished: Unfinished,
     old_children: BTreeMap<OsString, Indexed>,
     children: Vec<(OsString, Indexed)>,
 }
@@ -180,9 +180,9 @@ impl Scan<'_> {
         }
 
         let attributes = attributes(file, &metadata).map_err(at(path))?;
-        let own = Unfinished { new, old_digest: old.digest, attributes, records_before };
+        let unfinished = Unfinished { new, old_digest: old.digest, attributes, records_before };
         if !metadata.is_dir() {
-            return self.finish(path, own).map(Visited::File);
+            return self.finish(path, unfinished).map(Visited::File);
         }
 
         // Removals come first, to make room.
@@ -191,7 +191,7 @@ impl Scan<'_> {
         for (name, _) in old_children.extract_if(.., |name, _| names.binary_search(name).is_err()) {
             self.send(&path.join(name), Change::Remove(()))?;
         }
-        Ok(Visited::Directory(Level { own, old_children, children: Vec::with_capacity(names.len()) }, names))
+        Ok(Visited::Directory(Level { unfinished, old_children, children: Vec::with_capacity(names.len()) }, names))
     }
 
     fn finish_directory(&mut self, path: &Path, mut level: Level) -> io::Result<Indexed> {
@@ -200,8 +200,8 @@ impl Scan<'_> {
             self.send(&path.join(name), Change::Remove(()))?;
         }
 
-        level.own.new.children = level.children.into();
-        self.finish(path, level.own)
+        level.unfinished.new.children = level.children.into();
+        self.finish(path, level.unfinished)
     }
 
     /// Writing to a file or a directory changes its times, so they are set again even if they are the same here.

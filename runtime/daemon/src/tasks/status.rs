@@ -158,9 +158,9 @@ pub fn metrics(others: &[TaskStatus]) -> String {
         *errors.entry(&task.name).or_default() += task.errors;
     }
 
-    let own = statuses();
+    let local = statuses();
     let mut failing: BTreeMap<&str, u64> = BTreeMap::new();
-    for task in own.iter().chain(others) {
+    for task in local.iter().chain(others) {
         *failing.entry(&task.name).or_default() += u64::from(task.state == TaskState::Failing);
     }
 

@@ -73,9 +73,9 @@ impl Files {
         File::open(&self.dir).is_ok_and(|dir| dir.try_lock_shared().is_err())
     }
 
-    /// Links the trial file, and retains the running binary `own` for a rollback after the confirmation.
-    pub fn prepare_trial(&self, own: &str, sha256: &str) -> anyhow::Result<()> {
-        let retained = self.binary(own)?;
+    /// Links the trial file, and retains the running binary `running_digest` for a rollback after the confirmation.
+    pub fn prepare_trial(&self, running_digest: &str, sha256: &str) -> anyhow::Result<()> {
+        let retained = self.binary(running_digest)?;
         let is_linked =
             || is_same_file(&self.installed, RUNNING.as_ref()) && fs::hard_link(&self.installed, &retained).is_ok();
         if !retained.exists() && !is_linked() {
@@ -84,7 +84,7 @@ impl Files {
             File::open(&partial)?.sync_all()?;
             fs::rename(partial, retained)?;
         }
-        fs::write(self.predecessor(sha256), own)?;
+        fs::write(self.predecessor(sha256), running_digest)?;
         let _ = fs::remove_file(self.failure());
         let _ = fs::remove_file(self.trial());
         Ok(fs::hard_link(self.binary(sha256)?, self.trial())?)
@@ -108,9 +108,9 @@ fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-pub fn is_same_file(a: &Path, b: &Path) -> bool {
+pub fn is_same_file(left: &Path, right: &Path) -> bool {
     let identity = |path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    identity(a).is_some_and(|a| Some(a) == identity(b))
+    identity(left).is_some_and(|left| Some(left) == identity(right))
 }
 
 #[cfg(test)]

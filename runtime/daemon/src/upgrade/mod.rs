@@ -60,14 +60,14 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
     body: impl Stream<Item = Result<B, E>> + Unpin,
 ) -> anyhow::Result<MachineStatus> {
     let files = Files::of_this_process()?;
-    let own = tokio::task::spawn_blocking(running_sha256).await?.context("reading the running binary")?;
+    let running_digest = tokio::task::spawn_blocking(running_sha256).await?.context("reading the running binary")?;
 
     match action.split('/').collect::<Vec<_>>()[..] {
         ["status"] => {}
         ["stage", sha256] => stage::receive(&files, sha256, body).await?,
-        ["try", sha256, seconds] => start_trial(&files, own, sha256, seconds.parse()?).await?,
+        ["try", sha256, seconds] => start_trial(&files, running_digest, sha256, seconds.parse()?).await?,
         ["confirm", sha256] => {
-            ensure!(sha256 == own, "the trial has ended, and another binary runs");
+            ensure!(sha256 == running_digest, "the trial has ended, and another binary runs");
             files.confirm().with_context(|| format!("replacing {}", files.installed.display()))?;
         }
         ["clean"] if files.dir.exists() => {
@@ -81,9 +81,9 @@ pub async fn handle<B: AsRef<[u8]>, E: std::fmt::Display>(
     Ok(MachineStatus {
         version: crate::process::version().into(),
         architecture: std::env::consts::ARCH.into(),
-        sha256: own.into(),
+        sha256: running_digest.into(),
         staged: files.list(),
-        previous: std::fs::read_to_string(files.predecessor(own)).ok(),
+        previous: std::fs::read_to_string(files.predecessor(running_digest)).ok(),
         is_on_trial: is_same_file(&files.trial(), RUNNING.as_ref()),
         is_watched: files.is_locked(),
         trial_failure: std::fs::read_to_string(files.failure()).ok(),
@@ -127,10 +127,10 @@ fn blocker(files: &Files) -> Option<String> {
 }
 
 /// Starts the watchdog, then restarts this process with a staged binary.
-async fn start_trial(files: &Files, own: &str, sha256: &str, timeout_seconds: u32) -> anyhow::Result<()> {
+async fn start_trial(files: &Files, running_digest: &str, sha256: &str, timeout_seconds: u32) -> anyhow::Result<()> {
     ensure!(files.binary(sha256)?.exists(), "the binary {sha256} is not staged");
     let lock = files.lock().await?;
-    files.prepare_trial(own, sha256).with_context(|| format!("writing to {}", files.dir.display()))?;
+    files.prepare_trial(running_digest, sha256).with_context(|| format!("writing to {}", files.dir.display()))?;
     watchdog::spawn(lock, timeout_seconds).await?;
     tracing::info!(sha256, timeout_seconds, "upgrade: restarting with another binary, on trial");
     let trial = files.trial();

@@ -30,8 +30,8 @@ impl Credentials {
 /// The helper for a registry, and the server name under which `docker login` stores its credentials.
 fn helper<'a>(config: &'a Value, registry: &'a str) -> Option<(&'a str, &'a str)> {
     let server = if registry == "docker.io" { "https://index.docker.io/v1/" } else { registry };
-    let own = [server, registry].into_iter().find_map(|key| config["credHelpers"][key].as_str());
-    let name = own.or(config["credsStore"].as_str())?;
+    let registry_helper = [server, registry].into_iter().find_map(|key| config["credHelpers"][key].as_str());
+    let name = registry_helper.or(config["credsStore"].as_str())?;
     (!name.is_empty() && !name.contains('/')).then_some((name, server))
 }
 

@@ -77,7 +77,7 @@ fn decode(entry: &Value) -> Option<Credentials> {
     // base64(1) wraps its lines, and some tools omit the padding.
     let encoded = text("auth").unwrap_or_default().replace(['\r', '\n', ' ', '='], "");
     let decoded = STANDARD_NO_PAD.decode(encoded).unwrap_or_default();
-    match str::from_utf8(&decoded).ok().and_then(|both| both.split_once(':')) {
+    match str::from_utf8(&decoded).ok().and_then(|pair| pair.split_once(':')) {
         Some((username, password)) => Some(pair(username, password)),
         None => Some(pair(text("username")?, text("password").unwrap_or_default())),
     }
@@ -86,9 +86,9 @@ fn decode(entry: &Value) -> Option<Credentials> {
 /// How well a key matches a repository that ends with a slash; greater is better. A key that ends within a path
 /// component matches too, but last.
 fn rank(key: &str, repository: &str) -> Option<(bool, (usize, usize))> {
-    let whole = format!("{}/", key.trim_end_matches('/'));
-    let is_whole = pattern::covers(&whole, repository);
-    (is_whole || pattern::covers(key, repository)).then(|| (is_whole, pattern::specificity(&whole)))
+    let prefix = format!("{}/", key.trim_end_matches('/'));
+    let is_whole = pattern::covers(&prefix, repository);
+    (is_whole || pattern::covers(key, repository)).then(|| (is_whole, pattern::specificity(&prefix)))
 }
 
 #[cfg(test)]

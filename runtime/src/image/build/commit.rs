@@ -70,16 +70,16 @@ impl ImageStore {
         self.has_blob(&layer.blob) && self.layers_dir().join(layer.dir_name()).is_dir()
     }
 
-    /// Mounts the layers (from [`ImageStore::names`]) and runs `work` on their root. With `own`, a scratch directory,
-    /// the mount is writable and changes go to `upper` in it. The mounts are private to `work` and disappear when it
-    /// returns or the process exits.
+    /// Mounts the layers (from [`ImageStore::names`]) and runs `work` on their root. With `writable_dir`, a scratch
+    /// directory, the mount is writable and changes go to `upper` in it. The mounts are private to `work` and
+    /// disappear when it returns or the process exits.
     ///
     /// # Errors
     /// Mounting fails; it requires root.
     pub fn with_mounted<T: Send>(
         &self,
         layers: &[String],
-        own: Option<&Path>,
+        writable_dir: Option<&Path>,
         work: impl FnOnce(&OwnedFd) -> T + Send,
     ) -> Result<T> {
         let place = self.scratch()?;
@@ -88,14 +88,14 @@ impl ImageStore {
         for dir in [&root, &empty] {
             fs::create_dir(dir).context(on("make", dir))?;
         }
-        if let Some(own) = own {
-            create_upper_dirs(own).context(on("make", own))?;
+        if let Some(writable_dir) = writable_dir {
+            create_upper_dirs(writable_dir).context(on("make", writable_dir))?;
         }
 
         // Overlayfs requires at least two directories.
         let mut layers = layers.to_vec();
         layers.push(self.layer_name_of(&empty));
-        let overlay = Overlay { layers_dir: &self.layers_dir(), layers: &layers, own, plain: true };
+        let overlay = Overlay { layers_dir: &self.layers_dir(), layers: &layers, own: writable_dir, plain: true };
         with_mounted(&overlay, &root, work).context(|| format!("mount {} layers (this needs root)", layers.len() - 1))
     }
 
@@ -107,13 +107,13 @@ impl ImageStore {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<LayerRecord> {
         let temporary = self.temporary();
-        let what = || "write a layer".to_owned();
+        let action = || "write a layer".to_owned();
         let file = fs::File::create(&temporary).context(on("write", &temporary))?;
         let written = compress(file, write);
         if written.is_err() {
             let _ = fs::remove_file(&temporary);
         }
-        let layer = written.context(what)?;
+        let layer = written.context(action)?;
 
         let blob = self.blob_path(&layer.blob);
         fs::rename(&temporary, &blob).context(on("store", &blob))?;

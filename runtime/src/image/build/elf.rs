@@ -36,9 +36,9 @@ pub fn libraries(program: &Path) -> Result<BTreeSet<PathBuf>> {
         }
 
         let origin = file.parent().unwrap_or(Path::new("/")).to_string_lossy().into_owned();
-        let own =
+        let search_dirs =
             needs.search.iter().map(|dir| PathBuf::from(dir.replace("$ORIGIN", &origin).replace("${ORIGIN}", &origin)));
-        let dirs: Vec<PathBuf> = own.chain(system.iter().cloned()).collect();
+        let dirs: Vec<PathBuf> = search_dirs.chain(system.iter().cloned()).collect();
         for library in needs.libraries {
             let place = dirs.iter().map(|dir| dir.join(&library)).find(|path| path.exists());
             let place = place.ok_or_else(|| Error::NotFound {

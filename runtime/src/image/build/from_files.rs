@@ -107,7 +107,7 @@ impl ImageBuilder {
     fn tar(&self) -> Result<Vec<u8>> {
         let mut tar = tar::Builder::new(Vec::new());
         for (path, content) in &self.files {
-            let what = || format!("put {} into the image", path.display());
+            let action = || format!("put {} into the image", path.display());
             let mut header = tar::Header::new_gnu();
             header.set_mtime(0);
             header.set_uid(0);
@@ -117,26 +117,26 @@ impl ImageBuilder {
                 Content::Bytes(bytes, mode) => {
                     header.set_mode(*mode);
                     header.set_size(bytes.len() as u64);
-                    tar.append_data(&mut header, path, &bytes[..]).context(what)?;
+                    tar.append_data(&mut header, path, &bytes[..]).context(action)?;
                 }
                 Content::HostFile(host) => {
                     let file = fs::File::open(host).context(on("read", host))?;
                     let metadata = file.metadata().context(on("read", host))?;
                     header.set_mode(metadata.permissions().mode() & 0o777);
                     header.set_size(metadata.len());
-                    tar.append_data(&mut header, path, file).context(what)?;
+                    tar.append_data(&mut header, path, file).context(action)?;
                 }
                 Content::Link(target) => {
                     header.set_entry_type(tar::EntryType::Symlink);
                     header.set_mode(0o777);
                     header.set_size(0);
-                    tar.append_link(&mut header, path, target).context(what)?;
+                    tar.append_link(&mut header, path, target).context(action)?;
                 }
                 Content::Dir(mode) => {
                     header.set_entry_type(tar::EntryType::Directory);
                     header.set_mode(*mode);
                     header.set_size(0);
-                    tar.append_data(&mut header, path, std::io::empty()).context(what)?;
+                    tar.append_data(&mut header, path, std::io::empty()).context(action)?;
                 }
             }
         }

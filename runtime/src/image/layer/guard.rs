@@ -138,26 +138,26 @@ impl<R: Read> TarGuard<R> {
         let header = tar::Header::from_byte_slice(block);
         let kind = header.entry_type();
         let size = header.entry_size()?;
-        let extended = kind.is_gnu_longname()
+        let is_extension = kind.is_gnu_longname()
             || kind.is_gnu_longlink()
             || kind.is_pax_local_extensions()
             || kind.is_pax_global_extensions();
-        if extended {
+        if is_extension {
             if size > RECORD_BYTES_MAX {
                 return Err(limit_exceeded(&format!(
                     "an extended header of {size} bytes, more than {RECORD_BYTES_MAX}"
                 )));
             }
             self.record.clear();
-            let kept = kind.is_pax_local_extensions();
-            self.expect = Expect::Record { left: size, padding: padded(size)? - size, kept };
+            let is_kept = kind.is_pax_local_extensions();
+            self.expect = Expect::Record { left: size, padding: pad_to_block(size)? - size, kept: is_kept };
             return Ok(());
         }
 
         let size = self.size.take().unwrap_or(size);
-        let then = padded(size)?;
-        let more = kind.is_gnu_sparse() && header.as_gnu().is_some_and(|gnu| gnu.is_extended());
-        self.expect = if more { Expect::SparseMap { then } } else { content(then) };
+        let padded_size = pad_to_block(size)?;
+        let is_extended = kind.is_gnu_sparse() && header.as_gnu().is_some_and(|gnu| gnu.is_extended());
+        self.expect = if is_extended { Expect::SparseMap { then: padded_size } } else { content(padded_size) };
         Ok(())
     }
 
@@ -190,13 +190,13 @@ fn length(bytes: &[u8], left: u64) -> usize {
     usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len())
 }
 
-fn padded(size: u64) -> io::Result<u64> {
+fn pad_to_block(size: u64) -> io::Result<u64> {
     size.checked_next_multiple_of(BLOCK as u64).ok_or_else(|| limit_exceeded(&format!("an entry of {size} bytes")))
 }
 
 /// The error for an exceeded limit.
-pub fn limit_exceeded(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the archive exceeds a limit: it has {what}"))
+pub fn limit_exceeded(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the archive exceeds a limit: it has {reason}"))
 }
 
 impl<R: Read> Read for TarGuard<R> {

@@ -57,11 +57,11 @@ impl ImageStore {
 
     /// Unpacks these shareable layers from a streamed OCI archive, without writing their blobs to disk.
     pub fn import_layers(&self, archive: impl Read, layers: &[LayerRecord]) -> Result<()> {
-        let what = || "read the image archive".to_owned();
+        let action = || "read the image archive".to_owned();
         let mut ready = Vec::new();
         let mut missing = Vec::from_iter(layers);
-        for entry in tar::Archive::new(TarGuard::new(archive)).entries().context(what)? {
-            let entry = entry.context(what)?;
+        for entry in tar::Archive::new(TarGuard::new(archive)).entries().context(action)? {
+            let entry = entry.context(action)?;
             if let Some(at) = missing.iter().position(|layer| entry.path_bytes().ends_with(layer.blob.hex().as_bytes()))
             {
                 let layer = missing.swap_remove(at);
@@ -98,7 +98,7 @@ impl ImageStore {
         layer: &LayerRecord,
         visibility: LayerVisibility,
     ) -> Result<StagedLayer> {
-        let what = || format!("unpack the layer {}", layer.blob);
+        let action = || format!("unpack the layer {}", layer.blob);
         let blob = io::BufReader::with_capacity(1 << 16, blob);
         if layer.blob == layer.diff_id {
             // The layer is uncompressed, so one digest covers both.
@@ -108,12 +108,12 @@ impl ImageStore {
         }
 
         let mut raw = Hashing::new(blob);
-        let mut content = Hashing::new(decompress(&mut raw).context(what)?);
+        let mut content = Hashing::new(decompress(&mut raw).context(action)?);
         let unpacked = self.unpack_tar(&mut content, layer, visibility)?;
         let (rest, diff_id, _) = content.finish();
         drop(rest);
 
-        io::copy(&mut raw, &mut io::sink()).context(what)?;
+        io::copy(&mut raw, &mut io::sink()).context(action)?;
         raw.finish().1.verify(&layer.blob, "a layer's blob")?;
         diff_id.verify(&layer.diff_id, "a layer's content").map(|()| unpacked)
     }

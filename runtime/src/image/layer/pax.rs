@@ -31,7 +31,7 @@ impl PaxFields {
 
     /// The last value of a key. An empty value unsets it.
     pub fn get(&self, key: &str) -> Option<&[u8]> {
-        let (_, value) = self.iter().filter(|(own, _)| *own == key).last()?;
+        let (_, value) = self.iter().filter(|(record_key, _)| *record_key == key).last()?;
         (!value.is_empty()).then_some(value)
     }
 

@@ -39,16 +39,16 @@ impl Challenge {
 
     /// The scopes of a token for the URL that was rejected. A redirect may have changed the name of the `repository`.
     pub fn scopes(&self, rejected: &Url, repository: &str, actions: &str) -> Vec<String> {
-        let own = |repository: &str| format!("repository:{repository}:{actions}");
+        let scope_for = |repository: &str| format!("repository:{repository}:{actions}");
         // The challenge of `/v2/` itself may have a placeholder as its scope.
         if rejected.path().trim_end_matches('/').ends_with("/v2") {
-            return vec![own(repository)];
+            return vec![scope_for(repository)];
         }
 
         let repository = repository_in(rejected.path()).unwrap_or(repository);
         let covered = format!("repository:{repository}:");
         let others = self.scope.split_whitespace().filter(|scope| !scope.starts_with(&covered));
-        [own(repository)].into_iter().chain(others.map(String::from)).collect()
+        [scope_for(repository)].into_iter().chain(others.map(String::from)).collect()
     }
 }
 

@@ -422,7 +422,8 @@ impl Repository {
         let text = read(response, TOKEN_BYTES_MAX, "a token").await?;
         let body: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| RegistryError::Malformed("token", error.to_string()))?;
-        let token = ["token", "access_token"].iter().filter_map(|name| body[*name].as_str()).find(|t| !t.is_empty());
+        let token =
+            ["token", "access_token"].iter().filter_map(|name| body[*name].as_str()).find(|token| !token.is_empty());
         let token = token.ok_or_else(|| RegistryError::Malformed("token", "the response contains no token".into()))?;
         secret(format!("Bearer {token}"))
     }
@@ -482,18 +483,18 @@ fn secret(text: String) -> Result<HeaderValue, RegistryError> {
     Ok(value)
 }
 
-async fn read(mut response: Response, limit: usize, what: &'static str) -> Result<Vec<u8>, RegistryError> {
+async fn read(mut response: Response, limit: usize, subject: &'static str) -> Result<Vec<u8>, RegistryError> {
     if response.content_length().is_some_and(|length| length > limit as u64) {
-        return Err(RegistryError::TooLong(limit, what));
+        return Err(RegistryError::TooLong(limit, subject));
     }
-    let mut all = Vec::new();
+    let mut body = Vec::new();
     while let Some(piece) = response.chunk().await? {
-        if all.len() + piece.len() > limit {
-            return Err(RegistryError::TooLong(limit, what));
+        if body.len() + piece.len() > limit {
+            return Err(RegistryError::TooLong(limit, subject));
         }
-        all.extend_from_slice(&piece);
+        body.extend_from_slice(&piece);
     }
-    Ok(all)
+    Ok(body)
 }
 
 /// Builds an error from the status and the start of the body.
@@ -509,15 +510,20 @@ async fn status_error(mut response: Response) -> RegistryError {
     // The specified error format has a code and a human-readable message.
     let message: Option<String> = serde_json::from_slice::<serde_json::Value>(&text).ok().and_then(|envelope| {
         let errors = envelope["errors"].as_array()?.iter();
-        let each = errors.map(|error| {
+        let messages = errors.map(|error| {
             format!("{}: {}", error["code"].as_str().unwrap_or_default(), error["message"].as_str().unwrap_or_default())
         });
-        Some(each.collect::<Vec<_>>().join("; "))
+        Some(messages.collect::<Vec<_>>().join("; "))
     });
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
 
     // Removes control characters, because the message is printed to terminals.
-    let mut message: String = message.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
+    let mut message: String = message
+        .trim()
+        .chars()
+        .map(|character| if character.is_control() { ' ' } else { character })
+        .take(500)
+        .collect();
     if let Some(seconds) = retry_after_seconds(response.headers(), jiff::Timestamp::now()) {
         message += &format!(" (retry in {seconds} s)");
     }

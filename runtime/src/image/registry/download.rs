@@ -61,7 +61,7 @@ struct Body<'a> {
 struct Connection {
     response: Response,
     /// Bytes already received when it was opened.
-    had: u64,
+    start_offset: u64,
     /// Blob offset of its next byte.
     at: u64,
     /// The offset that it must reach, and the deadline for that.
@@ -73,7 +73,7 @@ impl Body<'_> {
     async fn read(&mut self, to: &mut Vec<u8>) -> Result<u64, RegistryError> {
         let before = self.have;
         if let Err(fault) = self.receive(to).await {
-            let gained = self.connection.take().map_or(0, |connection| self.have - connection.had);
+            let gained = self.connection.take().map_or(0, |connection| self.have - connection.start_offset);
             self.stalled_attempts = if gained < MIN_PROGRESS_BYTES { self.stalled_attempts + 1 } else { 0 };
             let Some(pause) = pause(&fault, self.stalled_attempts) else { return Err(fault) };
             tracing::debug!(blob = %self.blob, self.have, "download interrupted, resuming: {fault}");
@@ -105,7 +105,7 @@ impl Body<'_> {
         let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let range = (response.status() == StatusCode::PARTIAL_CONTENT).then_some(range);
         let at = start(range, response.content_length(), self.have, self.size)?;
-        self.connection = Some(Connection { response, had: self.have, at, due: due(at) });
+        self.connection = Some(Connection { response, start_offset: self.have, at, due: due(at) });
         Ok(())
     }
 }

@@ -54,20 +54,20 @@ impl RegistryHosts {
     pub fn origin(&self, name: &ImageName) -> Result<Endpoint> {
         let host = name.registry.clone();
         let ca_certs = self.ca_certs_of(&host)?;
-        let plain = self.insecure.contains(&host) || (is_local(&host) && ca_certs.is_empty());
-        Ok(Endpoint { host, repository: name.repository.clone(), plain, ca_certs })
+        let is_insecure = self.insecure.contains(&host) || (is_local(&host) && ca_certs.is_empty());
+        Ok(Endpoint { host, repository: name.repository.clone(), plain: is_insecure, ca_certs })
     }
 
     /// The mirrors to try before the upstream registry, in order.
     pub fn mirrors(&self, name: &ImageName) -> Result<Vec<Endpoint>> {
-        let mut all = Vec::new();
+        let mut endpoints = Vec::new();
         for (path, text) in self.files(&name.registry, "mirrors")? {
-            let format = |why| Error::Format { what: path.display().to_string(), reason: why };
+            let format = |reason| Error::Format { what: path.display().to_string(), reason };
             for mirror in mirrors(&text, &name.repository).map_err(format)? {
-                all.push(Endpoint { ca_certs: self.ca_certs_of(&mirror.host)?, ..mirror });
+                endpoints.push(Endpoint { ca_certs: self.ca_certs_of(&mirror.host)?, ..mirror });
             }
         }
-        Ok(all)
+        Ok(endpoints)
     }
 
     /// This machine's credentials for a mirror.
@@ -86,12 +86,12 @@ impl RegistryHosts {
     }
 
     fn ca_certs_of(&self, host: &str) -> Result<Vec<CertificateDer<'static>>> {
-        let named = self.ca_certs.iter().filter(|(of, _)| of == host);
-        let mut all: Vec<_> = named.map(|(_, authority)| authority.clone()).collect();
+        let named = self.ca_certs.iter().filter(|(cert_host, _)| cert_host == host);
+        let mut authorities: Vec<_> = named.map(|(_, authority)| authority.clone()).collect();
         for (path, text) in self.files(host, "ca.crt")? {
-            all.extend(certificates(&path, &text)?);
+            authorities.extend(certificates(&path, &text)?);
         }
-        Ok(all)
+        Ok(authorities)
     }
 
     /// The paths and contents of a registry's files of this name.

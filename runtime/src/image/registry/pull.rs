@@ -106,7 +106,7 @@ impl ImageStore {
 
         let origin = hosts.origin(name)?;
         let passwords = match credentials {
-            Some(own) => vec![own.clone()],
+            Some(credentials) => vec![credentials.clone()],
             None => hosts.providers.credentials(name, &mut notes).await,
         };
 

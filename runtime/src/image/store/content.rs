@@ -58,7 +58,7 @@ pub struct ImageStore {
 struct Inner {
     dir: PathBuf,
     /// This process's directory for temporary files.
-    own: ProcessDir,
+    process_dir: ProcessDir,
     hosts: Mutex<RegistryHosts>,
     state: Mutex<State>,
     closures: ClosureCache,
@@ -138,7 +138,7 @@ impl ImageStore {
 
         let temporary = dir.join("tmp");
         let clear = |path: &Path| if path.is_dir() { skiff_tree::remove_dir_all(path) } else { fs::remove_file(path) };
-        let own = ProcessDir::create_in(&temporary, clear).context(on("clean", &temporary))?;
+        let process_dir = ProcessDir::create_in(&temporary, clear).context(on("clean", &temporary))?;
 
         let mut state = State::default();
         state.file.refresh(dir)?;
@@ -151,7 +151,7 @@ impl ImageStore {
 
         let inner = Inner {
             dir: dir.to_owned(),
-            own,
+            process_dir,
             hosts: Mutex::new(RegistryHosts { insecure: insecure.to_vec(), ..RegistryHosts::default() }),
             state: Mutex::new(state),
             closures: ClosureCache::default(),
@@ -185,7 +185,7 @@ impl ImageStore {
     }
 
     fn foreign(&self) -> Option<&'static str> {
-        Some(self.architecture).filter(|own| *own != architecture())
+        Some(self.architecture).filter(|configured| *configured != architecture())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -307,7 +307,7 @@ impl ImageStore {
     pub(in crate::image) fn temporary(&self) -> PathBuf {
         let mut state = self.state();
         state.temporary += 1;
-        self.inner.own.path().join(state.temporary.to_string())
+        self.inner.process_dir.path().join(state.temporary.to_string())
     }
 
     pub(in crate::image) fn blob_path(&self, digest: &Digest) -> PathBuf {
@@ -499,8 +499,8 @@ impl ImageStore {
     /// Images that no container uses, least recently used first.
     pub fn unused(&self) -> Vec<ImageRecord> {
         let state = self.refreshed_state();
-        let used = |image: &&ImageRecord| state.pins.contains_key(&image.id);
-        let mut unused: Vec<_> = state.file.index.images.iter().filter(|image| !used(image)).cloned().collect();
+        let is_used = |image: &&ImageRecord| state.pins.contains_key(&image.id);
+        let mut unused: Vec<_> = state.file.index.images.iter().filter(|image| !is_used(image)).cloned().collect();
         // The time it was last unpinned, or else added.
         let time = |id: &Digest| fs::metadata(self.blob_path(id)).and_then(|metadata| metadata.modified()).ok();
         unused.sort_by_cached_key(|image| (time(&image.id), image.id.clone()));
@@ -515,7 +515,9 @@ impl ImageStore {
     fn collect_also(&self, spared: &[LayerRecord], discarded: Option<&Digest>) -> Result<GcStats> {
         let dir = &self.inner.dir;
         let busy = GcStats { busy: true, ..GcStats::default() };
-        let Some(_exclusive) = self.inner.own.try_exclusive().context(on("lock", dir))? else { return Ok(busy) };
+        let Some(_exclusive) = self.inner.process_dir.try_exclusive().context(on("lock", dir))? else {
+            return Ok(busy);
+        };
         let turn = lock_dir(dir).context(on("lock", dir))?;
         let mut state = self.state();
         if state.writers > 0 {
@@ -534,7 +536,7 @@ impl ImageStore {
             file.save(dir)?;
         }
 
-        let (blobs, layers) = referenced(&file.index, spared);
+        let (blobs, layers) = find_referenced(&file.index, spared);
         let gone = self.move_aside(&mut state, blobs, layers)?;
 
         // Deletion can be slow, and container starts wait for these locks.
@@ -595,7 +597,7 @@ impl ImageStore {
                     continue;
                 }
                 state.temporary += 1;
-                let to = self.inner.own.path().join(state.temporary.to_string());
+                let to = self.inner.process_dir.path().join(state.temporary.to_string());
                 fs::rename(entry.path(), &to).context(on("remove", &entry.path()))?;
                 gone.push(to);
             }
@@ -618,7 +620,7 @@ fn delete(path: &Path, freed: &mut GcStats) -> Result<()> {
 }
 
 /// The names of the blobs and unpacked layers that images and the caller refer to.
-fn referenced(index: &Index, spared: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
+fn find_referenced(index: &Index, spared: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
     let mut blobs: BTreeSet<String> = spared.iter().map(|layer| layer.blob.hex().to_owned()).collect();
     let mut layers: BTreeSet<String> = spared.iter().map(LayerRecord::dir_name).collect();
     for image in &index.images {

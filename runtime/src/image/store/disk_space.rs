@@ -42,8 +42,8 @@ impl ImageStore {
             return Ok(());
         }
         let left = self.reserved_bytes().load(Ordering::Relaxed);
-        let what = format!("store {bytes} more bytes while reserving {} MiB of free disk space", left >> 20);
-        Err(Error::Io { what, source: ErrorKind::StorageFull.into() })
+        let action = format!("store {bytes} more bytes while reserving {} MiB of free disk space", left >> 20);
+        Err(Error::Io { what: action, source: ErrorKind::StorageFull.into() })
     }
 }
 

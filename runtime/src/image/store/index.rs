@@ -77,7 +77,7 @@ impl ImageRecord {
     /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
     pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
         let family = name.family();
-        match self.families().any(|own| own == family) {
+        match self.families().any(|known| known == family) {
             true => self.is_open_in(&family, credentials),
             // It was found by its id.
             false => self.is_open(credentials),
@@ -91,7 +91,7 @@ impl ImageRecord {
 
     fn is_open_in(&self, family: &str, credentials: &[Credentials]) -> bool {
         self.pulled.get(family).is_none_or(|access| {
-            access.public || credentials.iter().any(|own| access.credentials.contains(&own.digest()))
+            access.public || credentials.iter().any(|credential| access.credentials.contains(&credential.digest()))
         })
     }
 
@@ -153,18 +153,18 @@ impl Index {
         for (family, access) in record.pulled {
             // An unrestricted repository stays unrestricted.
             let prefix = format!("{family}@");
-            let had = image.repo_digests.iter().any(|digest| digest.starts_with(&prefix));
-            if !had || image.pulled.contains_key(&family) {
-                let own = image.pulled.entry(family).or_default();
-                own.public |= access.public;
-                own.credentials.extend(access.credentials);
+            let had_digest = image.repo_digests.iter().any(|digest| digest.starts_with(&prefix));
+            if !had_digest || image.pulled.contains_key(&family) {
+                let family_access = image.pulled.entry(family).or_default();
+                family_access.public |= access.public;
+                family_access.credentials.extend(access.credentials);
             }
         }
 
-        let mut all: BTreeSet<String> = image.names.iter().cloned().collect();
-        all.extend(full.keys().cloned());
+        let mut references: BTreeSet<String> = image.names.iter().cloned().collect();
+        references.extend(full.keys().cloned());
         image.tag_digests.extend(full);
-        image.names = all.into_iter().collect();
+        image.names = references.into_iter().collect();
 
         let mut digests: BTreeSet<String> = image.repo_digests.iter().cloned().collect();
         digests.extend(names.iter().map(|name| format!("{}@{}", name.family(), record.manifest)));
@@ -178,7 +178,13 @@ impl Index {
 }
 
 /// Identifies a version of the index file: inode, length and modification time.
-type Stamp = (u64, u64, i64, i64);
+#[derive(Clone, Copy, PartialEq)]
+struct Stamp {
+    inode: u64,
+    length: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
 
 /// The index and the state of its file.
 #[derive(Default)]
@@ -199,8 +205,8 @@ pub struct IndexFile {
 const GUARD: &str = "requires-data-format-2";
 
 fn encode(index: &Index) -> serde_json::Result<Vec<u8>> {
-    let none = Digest::of(b"");
-    let mut images = vec![json!([none, none, [], [], [], 0, "", {}, {}, GUARD])];
+    let empty_digest = Digest::of(b"");
+    let mut images = vec![json!([empty_digest, empty_digest, [], [], [], 0, "", {}, {}, GUARD])];
     for image in &index.images {
         images.push(serde_json::to_value(image)?);
     }
@@ -248,5 +254,10 @@ impl IndexFile {
 
 fn stamp(file: &Path) -> Option<Stamp> {
     let metadata = fs::metadata(file).ok()?;
-    Some((metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
+    Some(Stamp {
+        inode: metadata.ino(),
+        length: metadata.len(),
+        mtime: metadata.mtime(),
+        mtime_nsec: metadata.mtime_nsec(),
+    })
 }

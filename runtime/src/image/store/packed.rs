@@ -70,7 +70,7 @@ impl ManifestContent {
     /// # Errors
     /// It is neither, or it contains an invalid digest.
     pub fn read(text: &[u8]) -> Result<ManifestContent> {
-        let format = |why: String| Error::Format { what: "the manifest".into(), reason: why };
+        let format = |reason: String| Error::Format { what: "the manifest".into(), reason };
         let document: Document = decode(text).map_err(format)?;
         if document.config.is_none() && document.manifests.is_none() {
             return Err(format(
@@ -82,9 +82,10 @@ impl ManifestContent {
         let default = if document.manifests.is_some() { INDEX_TYPE } else { MANIFEST_TYPE };
         let digests =
             |list: &[Descriptor]| list.iter().map(|entry| Digest::parse(&entry.digest)).collect::<Result<_>>();
-        let ours =
+        let is_distributable =
             |entry: &&Descriptor| !["foreign", "nondistributable"].iter().any(|word| entry.media_type.contains(word));
-        let blobs: Vec<_> = document.config.iter().chain(document.layers.iter().filter(ours)).cloned().collect();
+        let blobs: Vec<_> =
+            document.config.iter().chain(document.layers.iter().filter(is_distributable)).cloned().collect();
         // The artifact type defaults to the configuration's media type (OCI distribution specification, "Listing
         // Referrers").
         let kind = document.config.filter(|_| document.artifact_type.is_empty()).map(|config| config.media_type);
@@ -179,8 +180,8 @@ impl ImageStore {
     }
 
     /// Summarizes the image that a manifest or index resolves to for an architecture (by default this machine's).
-    pub fn summary(&self, root: &Digest, of: Option<&str>) -> Result<ImageSummary> {
-        let manifest = self.manifest_for(root, of.unwrap_or(architecture()))?;
+    pub fn summary(&self, root: &Digest, platform: Option<&str>) -> Result<ImageSummary> {
+        let manifest = self.manifest_for(root, platform.unwrap_or(architecture()))?;
         let config = match &manifest {
             Some(manifest) => self.content(manifest)?.blobs.into_iter().next(),
             None => None,
@@ -214,8 +215,8 @@ impl ImageStore {
     }
 }
 
-fn invalid_manifest(root: &Digest, why: &str) -> Error {
-    Error::Format { what: format!("the manifest {root}"), reason: why.into() }
+fn invalid_manifest(root: &Digest, reason: &str) -> Error {
+    Error::Format { what: format!("the manifest {root}"), reason: reason.into() }
 }
 
 #[cfg(test)]

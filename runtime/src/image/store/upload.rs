@@ -59,16 +59,16 @@ impl Upload {
     }
 
     /// Verifies the digest and returns the content as an unlinked file.
-    pub(in crate::image) fn into_file(self, what: &str, expected: &Digest) -> Result<fs::File> {
+    pub(in crate::image) fn into_file(self, subject: &str, expected: &Digest) -> Result<fs::File> {
         let path = self.path();
-        self.file.finish().1.verify(expected, what)?;
+        self.file.finish().1.verify(expected, subject)?;
         fs::File::open(&path).context(on("read", &path))
     }
 
     /// Like [`Upload::commit`], with a description for errors.
-    pub(in crate::image) fn commit_as(self, what: &str, expected: &Digest) -> Result<()> {
+    pub(in crate::image) fn commit_as(self, subject: &str, expected: &Digest) -> Result<()> {
         let path = self.path();
-        self.file.finish().1.verify(expected, what)?;
+        self.file.finish().1.verify(expected, subject)?;
         let place = self.store.blob_path(expected);
         fs::rename(&path, &place).context(on("store", &place))
     }

@@ -45,7 +45,9 @@ impl CredentialProviders {
                 }
 
                 let program = bin_dir.join(&provider.name);
-                if !fs::metadata(&program).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0) {
+                if !fs::metadata(&program)
+                    .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+                {
                     return Err(invalid(&file, format!("there is no program {} that can be run", program.display())));
                 }
                 plugins.push(Plugin::new(provider, program));
@@ -65,7 +67,7 @@ impl CredentialProviders {
         for plugin in self.plugins.iter() {
             if plugin.provider.match_images.iter().any(|images| pattern::covers(images, &image.family())) {
                 match plugin.credentials(image).await {
-                    Ok(more) => found.extend(more),
+                    Ok(credentials) => found.extend(credentials),
                     Err(reason) => *notes += &format!(" (the credential provider {}: {reason})", plugin.provider.name),
                 }
             }
