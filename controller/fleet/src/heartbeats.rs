@@ -61,8 +61,8 @@ impl FailureDetector {
             return self.silence_min * 2;
         }
 
-        let mean = intervals.clone().map(|d| d.as_secs_f64()).sum::<f64>() / count as f64;
-        let variance = intervals.map(|d| (d.as_secs_f64() - mean).powi(2)).sum::<f64>() / count as f64;
+        let mean = intervals.clone().map(|interval| interval.as_secs_f64()).sum::<f64>() / count as f64;
+        let variance = intervals.map(|interval| (interval.as_secs_f64() - mean).powi(2)).sum::<f64>() / count as f64;
         let limit = Duration::from_secs_f64(mean * 2.0 + 6.0 * variance.sqrt());
         limit.clamp(self.silence_min, self.silence_max)
     }
@@ -154,7 +154,7 @@ impl Heartbeats {
 
         if applied != node.applied {
             node.applied = applied;
-            self.applied.send_modify(|n| *n += 1);
+            self.applied.send_modify(|generation| *generation += 1);
         }
         is_new
     }

@@ -105,7 +105,7 @@ impl BroadcastLimiter {
 /// Wakes a session when its node's objects change.
 pub struct Subscription {
     everyone: watch::Receiver<Mark>,
-    own: watch::Receiver<Mark>,
+    node_changes: watch::Receiver<Mark>,
     publisher: Publisher,
     node: String,
 }
@@ -124,14 +124,14 @@ impl Subscription {
     /// Marks the current state as seen, so that only later changes wake [`Subscription::changed`].
     pub fn mark_seen(&mut self) {
         self.everyone.borrow_and_update();
-        self.own.borrow_and_update();
+        self.node_changes.borrow_and_update();
     }
 
     /// Waits for a change since [`Subscription::mark_seen`]. Returns false when the publisher has stopped. Cancel safe.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
             changed = self.everyone.changed() => changed.is_ok(),
-            changed = self.own.changed() => changed.is_ok(),
+            changed = self.node_changes.changed() => changed.is_ok(),
         }
     }
 }
@@ -157,8 +157,13 @@ impl Publisher {
     /// Subscribes to a node's changes.
     pub fn subscribe(&self, node: &str) -> Subscription {
         let mut nodes = self.nodes();
-        let own = nodes.entry(node.to_owned()).or_insert_with(|| watch::Sender::new(0)).subscribe();
-        Subscription { everyone: self.inner.everyone.subscribe(), own, publisher: self.clone(), node: node.to_owned() }
+        let node_changes = nodes.entry(node.to_owned()).or_insert_with(|| watch::Sender::new(0)).subscribe();
+        Subscription {
+            everyone: self.inner.everyone.subscribe(),
+            node_changes,
+            publisher: self.clone(),
+            node: node.to_owned(),
+        }
     }
 
     /// The revision up to which all changes are published.
@@ -222,9 +227,9 @@ impl Publisher {
         // This scans all nodes, so it is only computed when a deletion needs it.
         let least = OnceCell::new();
         let known = || view.nodes.iter().map(|(key, _)| key.name.as_str());
-        let acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
+        let is_acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
         let reached = view.revision;
-        let context = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &acknowledged };
+        let context = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &is_acknowledged };
 
         let mut interest = self.inner.interest.write();
         let mut woken = Vec::new();
@@ -251,11 +256,11 @@ impl Publisher {
     fn wake(&self, woken: &[WakeSet], limiter: &mut BroadcastLimiter) {
         let nodes = self.nodes();
         if limiter.should_broadcast(woken.iter().any(|set| set.everyone), nodes.len(), Instant::now()) {
-            self.inner.everyone.send_modify(|n| *n += 1);
+            self.inner.everyone.send_modify(|generation| *generation += 1);
         }
         for node in woken.iter().flat_map(|set| &set.nodes) {
             if let Some(open) = nodes.get(node) {
-                open.send_modify(|n| *n += 1);
+                open.send_modify(|generation| *generation += 1);
             }
         }
     }
@@ -293,7 +298,7 @@ mod tests {
 
         drop(old_session);
         publisher.wake(&[WakeSet { everyone: false, nodes: ["n".into()].into() }], &mut BroadcastLimiter::default());
-        assert!(new_session.own.has_changed().unwrap());
+        assert!(new_session.node_changes.has_changed().unwrap());
 
         drop(new_session);
         assert!(publisher.nodes().is_empty());

@@ -45,7 +45,9 @@ impl Renewals {
         let mut term = self.term();
         let Some(term) = term.as_mut() else { return };
         match (is_lost, term.nodes.get_mut(node)) {
-            (true, _) => drop(term.nodes.insert(node.to_owned(), Returning::Lost)),
+            (true, _) => {
+                term.nodes.insert(node.to_owned(), Returning::Lost);
+            }
             (false, Some(known @ Returning::Lost)) => *known = Returning::Reachable,
             (false, _) => {}
         }

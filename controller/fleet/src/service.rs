@@ -51,13 +51,13 @@ type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
     let name = request.extensions().get::<NodeName>();
-    name.map(|n| n.0.clone())
+    name.map(|name| name.0.clone())
         .ok_or_else(|| Status::unauthenticated("a node certificate is required; join the cluster first"))
 }
 
 fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
-    let trusted = request.extensions().get::<Trusted>().is_some();
-    trusted.then_some(()).ok_or_else(|| {
+    let is_trusted = request.extensions().get::<Trusted>().is_some();
+    is_trusted.then_some(()).ok_or_else(|| {
         Status::permission_denied(
             "only an administrator (a certificate in group system:masters) may change the cluster's images, servers and CA",
         )
@@ -67,9 +67,9 @@ fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
 impl From<NodeApiError> for Status {
     fn from(error: NodeApiError) -> Status {
         match error {
-            NodeApiError::Rejected(why) => Status::failed_precondition(why),
-            NodeApiError::Unavailable(why) => Status::unavailable(why),
-            NodeApiError::Duplicate(why) => Status::already_exists(why),
+            NodeApiError::Rejected(reason) => Status::failed_precondition(reason),
+            NodeApiError::Unavailable(reason) => Status::unavailable(reason),
+            NodeApiError::Duplicate(reason) => Status::already_exists(reason),
         }
     }
 }
@@ -134,7 +134,9 @@ impl Fleet for FleetService {
                     is_prober = true;
                     beats.probes.add_prober(&node, &send);
                 }
-                beat.reached.iter().for_each(|target| beats.probes.record(target, Instant::now()));
+                for target in &beat.reached {
+                    beats.probes.record(target, Instant::now());
+                }
                 beats.set_trust_state(&node, beat.stance);
                 beats.set_needs_lease(&node, beat.holds);
                 api.record_instance(&node, &beat.instance);

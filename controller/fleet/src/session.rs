@@ -59,27 +59,27 @@ pub async fn run(
     mut from_agent: Streaming<pb::FromAgent>,
     to_agent: ToAgent,
 ) -> Result<(), Status> {
-    let first = from_agent.message().await?.and_then(|m| m.message);
+    let first = from_agent.message().await?.and_then(|envelope| envelope.message);
     let Some(pb::from_agent::Message::Register(register)) = first else {
         return Err(Status::invalid_argument("the first message of a session must be Register"));
     };
     if register.node != node {
-        let why = format!("the certificate belongs to node {node}, not {}", register.node);
-        return Err(Status::permission_denied(why));
+        let reason = format!("the certificate belongs to node {node}, not {}", register.node);
+        return Err(Status::permission_denied(reason));
     }
 
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
     let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
     catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
 
-    let chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
+    let is_chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
     let updates = send_updates(
         &sessions.fleet_publisher,
         heartbeats,
         sessions.welcome.clone(),
         &node,
         &pod_cidr,
-        chunked,
+        is_chunked,
         &to_agent,
     );
     let reports = receive_reports(&*sessions.api, &node, from_agent, &to_agent);
@@ -94,7 +94,7 @@ async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> 
     let assigned = || {
         let view = view.read();
         let spec = view.nodes.get(&key)?.spec.as_ref()?;
-        let cidr = spec.pod_cidrs.as_ref().map(|all| all.join(",")).or(spec.pod_cidr.clone());
+        let cidr = spec.pod_cidrs.as_ref().map(|cidrs| cidrs.join(",")).or(spec.pod_cidr.clone());
         cidr.map(|cidr| (cidr, view.revision))
     };
 
@@ -143,15 +143,15 @@ async fn send_updates(
 ) -> Result<(), Status> {
     let mut subscription = fleet_publisher.subscribe(node);
     let mut mark = None;
-    let mut welcomed = false;
+    let mut is_welcomed = false;
     let mut sent_revision = 0;
     let mut sent_at = Instant::now();
     let mut reached = fleet_publisher.revision();
 
     loop {
         subscription.mark_seen();
-        if !welcomed || welcomes.has_changed().map_err(stopping)? {
-            welcomed = true;
+        if !is_welcomed || welcomes.has_changed().map_err(stopping)? {
+            is_welcomed = true;
             let message = welcome(pod_cidr, &welcomes.borrow_and_update());
             send(to_agent, pb::to_agent::Message::Welcome(message)).await?;
         }
@@ -240,7 +240,7 @@ async fn apply_in_order(
         match apply_report(api, node.to_owned(), message).await {
             Ok(Some(response)) => send(to_agent, response).await?,
             Ok(None) => {}
-            Err(NodeApiError::Rejected(why)) => tracing::info!(node, "rejected a node report: {why}"),
+            Err(NodeApiError::Rejected(reason)) => tracing::info!(node, "rejected a node report: {reason}"),
             // The agent resends everything after reconnecting.
             Err(error) => return Err(error.into()),
         }
@@ -261,12 +261,14 @@ async fn apply_report(
         Message::PodGone(gone) => api.pod_gone(node, gone).await?,
         Message::VolumeGone(gone) => api.volume_gone(node, gone).await?,
         // Events are best effort, so do not wait for the write.
-        Message::Event(event) => drop(tokio::spawn(api.event(node, event))),
+        Message::Event(event) => {
+            tokio::spawn(api.event(node, event));
+        }
         Message::Token(request) => {
             let id = request.id;
             let response = match api.token(node, request).await {
                 Ok((token, expires_unix)) => pb::TokenAnswer { id, token, expires_unix, error: String::new() },
-                Err(e) => pb::TokenAnswer { id, error: e.to_string(), ..Default::default() },
+                Err(error) => pb::TokenAnswer { id, error: error.to_string(), ..Default::default() },
             };
             return Ok(Some(pb::to_agent::Message::Token(response)));
         }

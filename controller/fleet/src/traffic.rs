@@ -68,7 +68,9 @@ impl Traffic {
         for start in (from_ms - from_ms.rem_euclid(BUCKET_MS)..to_ms).step_by(BUCKET_MS as usize) {
             let share = (to_ms.min(start + BUCKET_MS) - from_ms.max(start)) as f64 / interval_ms as f64;
             let bucket = buckets.entry(start).or_default();
-            bucket.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as f64 * share);
+            for (sum, count) in bucket.iter_mut().zip(counts) {
+                *sum += count as f64 * share;
+            }
         }
 
         while buckets.first_key_value().is_some_and(|(start, _)| *start < now_ms - RETAINED_MS) {

@@ -59,14 +59,14 @@ impl ObjectCache {
 
     /// Stores an object, or removes it with `None`. Returns false if nothing changed.
     pub fn set(&mut self, mark: Mark, key: CacheKey, object: Option<Arc<Encoded>>) -> bool {
-        let same = match (self.get(&key), &object) {
+        let is_unchanged = match (self.get(&key), &object) {
             (Some(old), Some(new)) => {
                 old.uid == new.uid && old.json == new.json && (old.revision == new.revision || !is_placeholder(new))
             }
             (None, None) => true,
             _ => false,
         };
-        if same {
+        if is_unchanged {
             return false;
         }
 
@@ -99,11 +99,11 @@ impl ObjectCache {
             return None;
         }
         let gone = self.gone.iter().rev().take_while(|(at, _)| *at > mark).map(|(_, object)| object.clone());
-        let mut all: Vec<_> = gone.collect();
-        all.reverse();
+        let mut changes: Vec<_> = gone.collect();
+        changes.reverse();
         let changed = self.objects.range(mark + 1..).map(|(_, object)| object.clone());
-        all.extend(changed);
-        Some(all)
+        changes.extend(changed);
+        Some(changes)
     }
 
     /// All current objects.

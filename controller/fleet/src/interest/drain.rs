@@ -57,8 +57,9 @@ impl Drains {
             let Some(uid) = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone()) else { continue };
             // With `publishNotReadyAddresses`, a terminating pod stays `ready`.
             let offered = endpoint.conditions.as_ref();
-            let offered = offered.is_none_or(|c| c.ready != Some(false) && c.terminating != Some(true));
-            *offers.entry(uid).or_default() |= offered;
+            let is_offered = offered
+                .is_none_or(|conditions| conditions.ready != Some(false) && conditions.terminating != Some(true));
+            *offers.entry(uid).or_default() |= is_offered;
         }
 
         let before = self.slices.remove(key).unwrap_or_default();
@@ -107,9 +108,10 @@ impl Drains {
     /// revision.
     pub fn holds(&mut self, key: &Key, pod: &Pod, now: Instant, acknowledged: impl Fn(u64) -> bool) -> bool {
         let uid = pod.identity.uid.as_str();
-        let at_once = pod.deletion_grace_seconds == Some(0);
-        let (offered, withdrawn_at) = self.served.get(uid).map_or((false, 0), |s| (s.is_offered(), s.withdrawn_at));
-        if at_once || !offered && (withdrawn_at == 0 || acknowledged(withdrawn_at)) {
+        let is_immediate = pod.deletion_grace_seconds == Some(0);
+        let (offered, withdrawn_at) =
+            self.served.get(uid).map_or((false, 0), |served| (served.is_offered(), served.withdrawn_at));
+        if is_immediate || !offered && (withdrawn_at == 0 || acknowledged(withdrawn_at)) {
             self.waiting.remove(uid);
             return false;
         }
@@ -118,11 +120,11 @@ impl Drains {
         let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(fresh);
         if !waiting.timed_out && now.duration_since(waiting.since) > WAIT_MAX {
             waiting.timed_out = true;
-            let why = match offered {
+            let reason = match offered {
                 true => "an EndpointSlice still offers this pod",
                 false => "a live node has not acknowledged this pod's removal from its endpoints",
             };
-            tracing::warn!(pod = %key, "{why}, {} s after its deletion; stopping it anyway", WAIT_MAX.as_secs());
+            tracing::warn!(pod = %key, "{reason}, {} s after its deletion; stopping it anyway", WAIT_MAX.as_secs());
         }
         !waiting.timed_out
     }

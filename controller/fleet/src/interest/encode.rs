@@ -80,13 +80,13 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
         "status": {"addresses": addresses},
     });
 
-    if let Some(both) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| all.len() > 1) {
-        part["spec"]["podCIDRs"] = json!(both);
+    if let Some(cidrs) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|cidrs| cidrs.len() > 1) {
+        part["spec"]["podCIDRs"] = json!(cidrs);
     }
-    if let Some(hash) = node.metadata.annotations.as_ref().and_then(|all| all.get(KEY_HASH)) {
+    if let Some(hash) = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(KEY_HASH)) {
         part["metadata"]["annotations"] = json!({KEY_HASH: hash});
     }
-    let key = node.metadata.annotations.as_ref().and_then(|all| all.get(WIREGUARD_KEY));
+    let key = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(WIREGUARD_KEY));
     if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
         part["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
     }
@@ -115,12 +115,16 @@ pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> A
         if settings.canary.is_some() {
             // Older agents would let a canary replace its main Ingress.
             spec.default_backend = None;
-            spec.rules.iter_mut().flatten().for_each(|rule| rule.http = None);
+            for rule in spec.rules.iter_mut().flatten() {
+                rule.http = None;
+            }
         }
         // Older agents neither enforce a restriction nor deny its routes. Without a Service they respond with 503.
         let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
         let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
-        backends.flat_map(|backend| &mut backend.service).for_each(|service| service.name.clear());
+        for service in backends.flat_map(|backend| &mut backend.service) {
+            service.name.clear();
+        }
     }
 
     let part = json!({

@@ -28,7 +28,7 @@ const BROADCAST_THRESHOLD: usize = 64;
 #[derive(Default)]
 pub struct Groups {
     /// By the pods' namespace (empty for several) and the group's name.
-    all: BTreeMap<Key, Group>,
+    by_key: BTreeMap<Key, Group>,
     needs: HashMap<String, BTreeMap<Key, Need>>,
 }
 
@@ -66,7 +66,7 @@ impl Groups {
         *mark += 1;
         needs.insert(at.clone(), Need { policies: 1, since: *mark });
 
-        let group = self.all.entry(at.clone()).or_insert_with(|| {
+        let group = self.by_key.entry(at.clone()).or_insert_with(|| {
             let mut group =
                 Group { selection: selection.clone(), parts: ObjectCache::starting_at(*mark), nodes: BTreeSet::new() };
             let pods: &mut dyn Iterator<Item = (&Key, &Arc<Pod>)> = match &selection.namespaces {
@@ -99,10 +99,10 @@ impl Groups {
             self.needs.remove(node);
         }
 
-        if let Some(group) = self.all.get_mut(at) {
+        if let Some(group) = self.by_key.get_mut(at) {
             group.nodes.remove(node);
             if group.nodes.is_empty() {
-                self.all.remove(at);
+                self.by_key.remove(at);
             }
         }
         true
@@ -113,10 +113,12 @@ impl Groups {
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
 
         for scope in [key.namespace.as_str(), ""] {
-            let own = self.all.range_mut(Key::new(scope, "")..).take_while(|(at, _)| at.namespace == scope);
-            for (at, group) in own {
+            let scope_groups = self.by_key.range_mut(Key::new(scope, "")..).take_while(|(at, _)| at.namespace == scope);
+            for (at, group) in scope_groups {
                 if versions.iter().any(|pod| matches(&group.selection.pods, &pod.labels)) {
-                    nodes.iter().for_each(|node| group.publish(view, at, node, mark, woken));
+                    for node in nodes.iter() {
+                        group.publish(view, at, node, mark, woken);
+                    }
                 }
             }
         }
@@ -124,7 +126,7 @@ impl Groups {
 
     /// Updates the groups after a namespace's labels may have changed.
     pub fn sync_namespace(&mut self, view: &View, namespace: &str, mark: &mut Mark, woken: &mut WakeSet) {
-        let labelled = self.all.range_mut(Key::default()..).take_while(|(at, _)| at.namespace.is_empty());
+        let labelled = self.by_key.range_mut(Key::default()..).take_while(|(at, _)| at.namespace.is_empty());
         let mut labelled = labelled.peekable();
         if labelled.peek().is_none() {
             return;
@@ -132,7 +134,9 @@ impl Groups {
 
         let nodes: BTreeSet<_> = view.pods.namespace(namespace).filter_map(|(_, pod)| pod.node.clone()).collect();
         for (at, group) in labelled {
-            nodes.iter().for_each(|node| group.publish(view, at, node, mark, woken));
+            for node in nodes.iter() {
+                group.publish(view, at, node, mark, woken);
+            }
         }
     }
 
@@ -156,7 +160,7 @@ impl Groups {
 
     fn needed(&self, node: &str) -> impl Iterator<Item = (&Need, &Group)> {
         let needs = self.needs.get(node).into_iter().flatten();
-        needs.filter_map(|(at, need)| Some((need, self.all.get(at)?)))
+        needs.filter_map(|(at, need)| Some((need, self.by_key.get(at)?)))
     }
 }
 
@@ -173,8 +177,8 @@ impl Group {
 
     /// Syncs a part with the view, and returns whether it changed.
     fn sync_part(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark) -> bool {
-        let own = view.pods_on(node).filter(|(key, pod)| selects(view, &self.selection, key, pod));
-        let addresses: BTreeSet<String> = own.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
+        let local_pods = view.pods_on(node).filter(|(key, pod)| selects(view, &self.selection, key, pod));
+        let addresses: BTreeSet<String> = local_pods.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
         let part = (!addresses.is_empty()).then(|| {
             let json = skiff_json::json!(addresses).to_string().into();
             let object = Object {
@@ -195,7 +199,8 @@ impl Group {
 
 fn selects(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
     let nothing = BTreeMap::new();
-    let labels = || view.namespaces.get(&Key::new("", &*key.namespace)).and_then(|n| n.metadata.labels.as_ref());
+    let labels =
+        || view.namespaces.get(&Key::new("", &*key.namespace)).and_then(|namespace| namespace.metadata.labels.as_ref());
     matches(&selection.pods, &pod.labels)
         && match &selection.namespaces {
             Namespaces::One(_) => selection.matches_namespace(&key.namespace, &nothing),
@@ -209,7 +214,8 @@ fn addresses(selection: &Selection, pod: &Pod) -> Vec<String> {
     let ips = pod.ips().filter(|_| !pod.spec.host_network && !pod.is_finished());
     let Some((protocol, name)) = &selection.port else { return ips.map(str::to_owned).collect() };
 
-    let sidecars = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let sidecars =
+        pod.spec.init_containers.iter().filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
     let named = ports.filter(|port| {
         port.name.as_ref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol.as_str()

@@ -25,8 +25,8 @@ pub struct Ingresses {
 pub struct Readers {
     pub nodes: Vec<String>,
     pub ingress: Key,
-    pub had: PodReferences,
-    pub has: PodReferences,
+    pub old_reads: PodReferences,
+    pub new_reads: PodReferences,
 }
 
 impl Ingresses {
@@ -39,38 +39,44 @@ impl Ingresses {
         let settings = Settings::of(&key.namespace, served.and_then(|served| served.metadata.annotations.as_ref()));
         let passwords = settings.behavior.access.basic.as_ref().map(|basic| basic.secret.as_str());
         let secrets = served.map(|served| ingress::secrets(served).chain(passwords));
-        let has = secrets.map(|all| all.map(|name| ("secrets", name.to_owned())).collect::<PodReferences>());
+        let new_reads = secrets.map(|names| names.map(|name| ("secrets", name.to_owned())).collect::<PodReferences>());
 
-        let had = match &has {
-            Some(has) => self.served.insert(key.clone(), has.clone()),
+        let old_reads = match &new_reads {
+            Some(new_reads) => self.served.insert(key.clone(), new_reads.clone()),
             None => self.served.remove(key),
         };
-        let had = had.unwrap_or_default();
-        let has = has.unwrap_or_default();
+        let old_reads = old_reads.unwrap_or_default();
+        let new_reads = new_reads.unwrap_or_default();
 
         let identity = view.identity_at(&Resource::new("networking.k8s.io", "v1", "ingresses"), key);
         let encoded = served.zip(identity).map(|(served, identity)| encode::ingress(identity, served, &settings));
-        let differs = had != has;
-        let readers = Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), had, has };
+        let differs = old_reads != new_reads;
+        let readers =
+            Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), old_reads, new_reads };
         (encoded, differs.then_some(readers).into_iter().collect())
     }
 
     /// Sets the Secrets that Gateways read.
     pub fn sync_gateways<'s>(&mut self, secrets: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Readers> {
-        let mut all = BTreeMap::<Key, [PodReferences; 2]>::new();
+        let mut reads_by_ingress = BTreeMap::<Key, [PodReferences; 2]>::new();
         let previous = self.served.extract_if(.., |key, _| key.name.is_empty());
-        all.extend(previous.map(|(key, had)| (key, [had, PodReferences::new()])));
+        reads_by_ingress.extend(previous.map(|(key, old_reads)| (key, [old_reads, PodReferences::new()])));
 
         for (namespace, name) in secrets {
             let key = Key::new(namespace, "");
             let secret = ("secrets", name.to_owned());
             self.served.entry(key.clone()).or_default().insert(secret.clone());
-            all.entry(key).or_default()[1].insert(secret);
+            reads_by_ingress.entry(key).or_default()[1].insert(secret);
         }
 
-        let changed = all.into_iter().filter(|(_, [had, has])| had != has);
+        let changed = reads_by_ingress.into_iter().filter(|(_, [old_reads, new_reads])| old_reads != new_reads);
         changed
-            .map(|(ingress, [had, has])| Readers { nodes: self.nodes.iter().cloned().collect(), ingress, had, has })
+            .map(|(ingress, [old_reads, new_reads])| Readers {
+                nodes: self.nodes.iter().cloned().collect(),
+                ingress,
+                old_reads,
+                new_reads,
+            })
             .collect()
     }
 
@@ -78,13 +84,14 @@ impl Ingresses {
     pub fn sync_node(&mut self, view: &View, name: &str) -> Vec<Readers> {
         let serves = view.nodes.get(&Key::new("", name)).is_some_and(|node| !ingress::ports(node).is_empty());
         let changed = if serves { self.nodes.insert(name.to_owned()) } else { self.nodes.remove(name) };
-        let all = changed.then_some(&self.served).into_iter().flatten();
-        all.map(|(ingress, reads)| {
-            let had = if serves { PodReferences::new() } else { reads.clone() };
-            let has = if serves { reads.clone() } else { PodReferences::new() };
-            Readers { nodes: vec![name.to_owned()], ingress: ingress.clone(), had, has }
-        })
-        .collect()
+        let ingresses = changed.then_some(&self.served).into_iter().flatten();
+        ingresses
+            .map(|(ingress, reads)| {
+                let old_reads = if serves { PodReferences::new() } else { reads.clone() };
+                let new_reads = if serves { reads.clone() } else { PodReferences::new() };
+                Readers { nodes: vec![name.to_owned()], ingress: ingress.clone(), old_reads, new_reads }
+            })
+            .collect()
     }
 }
 
@@ -125,8 +132,13 @@ mod tests {
         assert!(matches!(ingresses.sync_ingress(&view, &key), (None, readers) if readers.is_empty()));
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), class(ingress::CONTROLLER));
         let (encoded, readers) = ingresses.sync_ingress(&view, &key);
-        let change = |node: &str, had: &PodReferences, has: &PodReferences| {
-            vec![Readers { nodes: vec![node.into()], ingress: key.clone(), had: had.clone(), has: has.clone() }]
+        let change = |node: &str, old_reads: &PodReferences, new_reads: &PodReferences| {
+            vec![Readers {
+                nodes: vec![node.into()],
+                ingress: key.clone(),
+                old_reads: old_reads.clone(),
+                new_reads: new_reads.clone(),
+            }]
         };
         assert!(encoded.is_some());
         assert_eq!(readers, change("n1", &none, &reads));

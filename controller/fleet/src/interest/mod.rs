@@ -95,7 +95,7 @@ pub struct Interest {
     revision: u64,
     mark: Mark,
     everyone: ObjectCache,
-    own: HashMap<String, NodeObjects>,
+    by_node: HashMap<String, NodeObjects>,
     pods: HashMap<Key, BoundPod>,
     /// The references of the pod that was bound last, which the next one usually shares.
     last_reads: Arc<PodReferences>,
@@ -180,7 +180,7 @@ impl Interest {
 
         self.sync_routing(context, revision, &mut woken);
         self.revision = revision;
-        WakeSet { everyone: true, nodes: self.own.keys().cloned().collect() }
+        WakeSet { everyone: true, nodes: self.by_node.keys().cloned().collect() }
     }
 
     /// Applies changes up to `revision`. Call [`Interest::reached`] once all are applied.
@@ -234,15 +234,19 @@ impl Interest {
     /// The update for a node since a mark, or a full snapshot without one.
     pub fn since(&self, node: &str, mark: Option<Mark>, load: &ObjectLoader) -> Result<Update, NoUpdate> {
         // An existing node has its Node object in its own cache.
-        let own = &self.own.get(node).ok_or(NoUpdate::Removed)?.cache;
-        own.get(&cache_key("nodes", &Key::new("", node))).ok_or(NoUpdate::Removed)?;
+        let node_cache = &self.by_node.get(node).ok_or(NoUpdate::Removed)?.cache;
+        node_cache.get(&cache_key("nodes", &Key::new("", node))).ok_or(NoUpdate::Removed)?;
 
         let groups = &self.policies.groups;
-        let changed =
-            mark.and_then(|mark| Some((self.everyone.since(mark)?, own.since(mark)?, groups.since(node, mark)?)));
-        let full = changed.is_none();
+        let changed = mark
+            .and_then(|mark| Some((self.everyone.since(mark)?, node_cache.since(mark)?, groups.since(node, mark)?)));
+        let is_snapshot = changed.is_none();
         let (mut objects, own_objects, group_objects) = changed.unwrap_or_else(|| {
-            (self.everyone.all().cloned().collect(), own.all().cloned().collect(), groups.all(node).cloned().collect())
+            (
+                self.everyone.all().cloned().collect(),
+                node_cache.all().cloned().collect(),
+                groups.all(node).cloned().collect(),
+            )
         });
 
         // A node gets its full Node object, and neither the shared summary nor the deletion of an earlier one.
@@ -257,7 +261,7 @@ impl Interest {
         }
         objects.extend(group_objects);
 
-        Ok(Update { revision: self.revision, objects, full, mark: self.mark })
+        Ok(Update { revision: self.revision, objects, full: is_snapshot, mark: self.mark })
     }
 
     /// Syncs one object with the view.
@@ -281,12 +285,12 @@ impl Interest {
                 self.sync_pod(context, key, woken);
                 let rows = [before, row(self)];
                 let rows = [rows[0].as_deref(), rows[1].as_deref()];
-                let own = self.policies.sync_pod(view, key, rows, &mut self.mark, woken);
-                self.publish_each(own, woken);
+                let node_updates = self.policies.sync_pod(view, key, rows, &mut self.mark, woken);
+                self.publish_each(node_updates, woken);
             }
             POLICIES => {
-                let own = self.policies.sync_policy(view, key, &mut self.mark);
-                self.publish_each(own, woken);
+                let node_updates = self.policies.sync_policy(view, key, &mut self.mark);
+                self.publish_each(node_updates, woken);
             }
             "namespaces" => self.policies.groups.sync_namespace(view, &key.name, &mut self.mark, woken),
             "services" => {
@@ -296,22 +300,27 @@ impl Interest {
             "endpointslices" => {
                 let slice = view.endpoint_slices.get(key);
                 // Use the slice's own revision rather than the batch's, so that all servers agree.
-                let own = slice.and_then(|slice| slice.identity.resource_version.parse().ok());
-                self.drains.slice(key, slice.map(|slice| slice.read()).as_ref(), own.unwrap_or(revision));
+                let slice_revision = slice.and_then(|slice| slice.identity.resource_version.parse().ok());
+                self.drains.slice(key, slice.map(|slice| slice.read()).as_ref(), slice_revision.unwrap_or(revision));
                 let object = slice.map(|slice| encode::encoded(resource, &slice.identity, slice.json()));
                 self.publish_to_all(resource, key, object, woken);
             }
             "nodes" => {
-                let Ok(own) = context.object(resource, key) else { return };
+                let Ok(encoded) = context.object(resource, key) else { return };
                 let identity = view.identity_at(&Resource::new("", "v1", resource), key);
-                let neighbour = view.nodes.get(key).zip(identity).and_then(|(node, it)| encode::peer_summary(it, node));
+                let neighbour =
+                    view.nodes.get(key).zip(identity).and_then(|(node, identity)| encode::peer_summary(identity, node));
                 self.publish_peer(key, neighbour, woken);
-                self.publish(&key.name, resource, key, own, woken);
+                self.publish(&key.name, resource, key, encoded, woken);
                 let readers = self.ingresses.sync_node(view, &key.name);
                 self.set_readers(context, readers, woken);
             }
             INGRESSES => self.sync_ingress(context, key, woken),
-            CLASSES | MIDDLEWARES => view.ingresses.iter().for_each(|(key, _)| self.sync_ingress(context, key, woken)),
+            CLASSES | MIDDLEWARES => {
+                for (key, _) in view.ingresses.iter() {
+                    self.sync_ingress(context, key, woken);
+                }
+            }
             VOLUMES => {
                 if let Some(claim) = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume)) {
                     self.sync_object(context, CLAIMS, &claim, revision, woken);
@@ -345,8 +354,10 @@ impl Interest {
     }
 
     fn set_readers(&mut self, context: &UpdateContext<'_>, readers: Vec<Readers>, woken: &mut WakeSet) {
-        for Readers { nodes, ingress, had, has } in readers {
-            nodes.iter().for_each(|node| self.set_reads(context, node, &ingress, &had, &has, woken));
+        for Readers { nodes, ingress, old_reads, new_reads } in readers {
+            for node in nodes.iter() {
+                self.set_reads(context, node, &ingress, &old_reads, &new_reads, woken);
+            }
         }
     }
 
@@ -406,8 +417,8 @@ impl Interest {
             Some(known) if is_same(&known, pod) => known.reads,
             known => {
                 let reads = encode::reads(&json);
-                let had = known.map(|known| known.reads).unwrap_or_default();
-                self.set_reads(context, &node, key, &had, &reads, woken);
+                let old_reads = known.map(|known| known.reads).unwrap_or_default();
+                self.set_reads(context, &node, key, &old_reads, &reads, woken);
                 if reads != *self.last_reads {
                     self.last_reads = Arc::new(reads);
                 }
@@ -416,15 +427,15 @@ impl Interest {
         };
 
         self.drains.existing(&uid);
-        let deleted = pod.is_deleting() && !pod.is_finished();
-        if !deleted {
+        let is_deleted = pod.is_deleting() && !pod.is_finished();
+        if !is_deleted {
             self.drains.ended(&uid);
         }
-        let is_held = deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
+        let is_held = is_deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
 
         let is_placeholder =
-            self.own(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
-        if is_echo && self.own.len() > SMALL_CLUSTER_NODES {
+            self.node_objects(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
+        if is_echo && self.by_node.len() > SMALL_CLUSTER_NODES {
             self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), &mut WakeSet::default());
         } else if !is_held || was_deleting && is_placeholder == Some(true) {
             // A deletion that the node was told of is not taken back.
@@ -444,14 +455,14 @@ impl Interest {
         &mut self,
         context: &UpdateContext<'_>,
         node: &str,
-        by: &Key,
-        had: &PodReferences,
-        has: &PodReferences,
+        reader: &Key,
+        old_reads: &PodReferences,
+        new_reads: &PodReferences,
         woken: &mut WakeSet,
     ) {
-        for (resource, name) in has.difference(had) {
-            let object = (*resource, Key::new(&by.namespace, name.clone()));
-            let count = self.own(node).reads.entry(object.clone()).or_default();
+        for (resource, name) in new_reads.difference(old_reads) {
+            let object = (*resource, Key::new(&reader.namespace, name.clone()));
+            let count = self.node_objects(node).reads.entry(object.clone()).or_default();
             *count += 1;
             if *count == 1 {
                 self.readers.entry(object.clone()).or_default().insert(node.to_owned());
@@ -461,15 +472,15 @@ impl Interest {
             }
         }
 
-        for (resource, name) in had.difference(has) {
-            let object = (*resource, Key::new(&by.namespace, name.clone()));
-            let Some(count) = self.own(node).reads.get_mut(&object) else { continue };
+        for (resource, name) in old_reads.difference(new_reads) {
+            let object = (*resource, Key::new(&reader.namespace, name.clone()));
+            let Some(count) = self.node_objects(node).reads.get_mut(&object) else { continue };
             *count -= 1;
             if *count > 0 {
                 continue;
             }
 
-            self.own(node).reads.remove(&object);
+            self.node_objects(node).reads.remove(&object);
             if let Some(readers) = self.readers.get_mut(&object) {
                 readers.remove(node);
                 if readers.is_empty() {
@@ -480,13 +491,13 @@ impl Interest {
         }
     }
 
-    fn own(&mut self, node: &str) -> &mut NodeObjects {
+    fn node_objects(&mut self, node: &str) -> &mut NodeObjects {
         let mark = self.mark;
         let fresh = || NodeObjects {
             cache: ObjectCache::starting_at(mark).with_tombstones_max(NODE_TOMBSTONES_MAX),
             reads: HashMap::new(),
         };
-        self.own.entry(node.to_owned()).or_insert_with(fresh)
+        self.by_node.entry(node.to_owned()).or_insert_with(fresh)
     }
 
     fn publish(
@@ -498,30 +509,30 @@ impl Interest {
         woken: &mut WakeSet,
     ) {
         let mark = self.mark + 1;
-        let is_changed = self.own(node).cache.set(mark, cache_key(resource, key), object);
+        let is_changed = self.node_objects(node).cache.set(mark, cache_key(resource, key), object);
         if is_changed {
             self.mark = mark;
             woken.nodes.insert(node.to_owned());
         }
 
-        let own = self.own(node);
-        if own.reads.is_empty() && own.cache.all().next().is_none() {
-            self.own.remove(node);
+        let node_state = self.node_objects(node);
+        if node_state.reads.is_empty() && node_state.cache.all().next().is_none() {
+            self.by_node.remove(node);
         }
     }
 
     /// Publishes a node's summary. A change or a removal is always broadcast, because it may revoke a key.
     fn publish_peer(&mut self, key: &Key, summary: Option<Arc<Encoded>>, woken: &mut WakeSet) {
         let is_new = self.everyone.get(&cache_key("nodes", key)).is_none();
-        if is_new && self.own.len() > SMALL_CLUSTER_NODES {
+        if is_new && self.by_node.len() > SMALL_CLUSTER_NODES {
             self.publish_to_all("nodes", key, summary, &mut WakeSet::default());
         } else {
             self.publish_to_all("nodes", key, summary, woken);
         }
     }
 
-    fn publish_each(&mut self, all: Vec<ForNode>, woken: &mut WakeSet) {
-        for ForNode { node, resource, key, object } in all {
+    fn publish_each(&mut self, node_updates: Vec<ForNode>, woken: &mut WakeSet) {
+        for ForNode { node, resource, key, object } in node_updates {
             self.publish(&node, resource, &key, object, woken);
         }
     }

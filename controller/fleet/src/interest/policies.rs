@@ -49,20 +49,23 @@ impl Policies {
             TrackedPolicy { rules: row.compiled.clone(), encoded, groups, nodes }
         });
 
-        let mut own = Vec::new();
+        let mut node_updates = Vec::new();
         // Add before removing, so that shared groups never drop to zero uses.
         if let Some(known) = &current {
-            known.nodes.iter().for_each(|node| own.extend(self.groups.add_policy(view, key, known, node, mark)));
+            for node in &known.nodes {
+                node_updates.extend(self.groups.add_policy(view, key, known, node, mark));
+            }
         }
         if let Some(known) = &before {
             let stays = |node: &String| current.as_ref().is_some_and(|current| current.nodes.contains(node));
             for node in &known.nodes {
-                own.extend(self.groups.remove_policy(key, known, node).into_iter().skip(usize::from(stays(node))));
+                node_updates
+                    .extend(self.groups.remove_policy(key, known, node).into_iter().skip(usize::from(stays(node))));
             }
         }
 
         self.known.extend(current.map(|current| (key.clone(), current)));
-        own
+        node_updates
     }
 
     /// Handles a change to a pod that is or was bound to a node.
@@ -80,7 +83,7 @@ impl Policies {
 
         let versions: Vec<&Pod> = [before, now].into_iter().flatten().collect();
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
-        let mut own = Vec::new();
+        let mut node_updates = Vec::new();
         let namespace = &key.namespace;
         let policies =
             self.known.range_mut(Key::new(&**namespace, "")..).take_while(|(at, _)| at.namespace == *namespace);
@@ -91,19 +94,19 @@ impl Policies {
                 if is_needed {
                     let is_new = known.nodes.insert((*node).to_owned());
                     if is_new {
-                        own.extend(self.groups.add_policy(view, policy, known, node, mark));
+                        node_updates.extend(self.groups.add_policy(view, policy, known, node, mark));
                     }
                 } else {
                     let was_needed = known.nodes.remove(*node);
                     if was_needed {
-                        own.extend(self.groups.remove_policy(policy, known, node));
+                        node_updates.extend(self.groups.remove_policy(policy, known, node));
                     }
                 }
             }
         }
 
         self.groups.sync_pod(view, key, &versions, mark, woken);
-        own
+        node_updates
     }
 }
 
@@ -128,7 +131,7 @@ impl Groups {
         node: &str,
         mark: &mut Mark,
     ) -> Vec<ForNode> {
-        let mut own = vec![ForNode::new(node, POLICIES, key.clone(), Some(policy.encoded.clone()))];
+        let mut node_updates = vec![ForNode::new(node, POLICIES, key.clone(), Some(policy.encoded.clone()))];
         for (at, pods) in &policy.groups {
             let is_new = self.join(view, node, at, pods, mark);
             if is_new {
@@ -138,22 +141,22 @@ impl Groups {
                     json: "{}".into(),
                     ..Object::default()
                 };
-                own.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), Some(Arc::new(group.into()))));
+                node_updates.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), Some(Arc::new(group.into()))));
             }
         }
-        own
+        node_updates
     }
 
     /// Removes a policy from a node, with the groups that it no longer needs.
     fn remove_policy(&mut self, key: &Key, policy: &TrackedPolicy, node: &str) -> Vec<ForNode> {
-        let mut own = vec![ForNode::new(node, POLICIES, key.clone(), None)];
+        let mut node_updates = vec![ForNode::new(node, POLICIES, key.clone(), None)];
         for at in policy.groups.keys() {
             let has_left = self.leave(node, at);
             if has_left {
-                own.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), None));
+                node_updates.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), None));
             }
         }
-        own
+        node_updates
     }
 }
 
