@@ -40,7 +40,7 @@ pub enum ClaimState<'a> {
 
 /// A claim's storage class. None if unset, and empty if it requests a volume without a class.
 pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let old_way = claim.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION));
+    let old_way = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(CLASS_ANNOTATION));
     old_way.or(claim.spec.as_ref()?.storage_class_name.as_ref()).map(String::as_str)
 }
 
@@ -129,7 +129,8 @@ pub fn satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bo
             .iter()
             .flatten()
             .all(|mode| offered.access_modes.iter().flatten().any(|supported| supported == mode))
-        && storage(offered.capacity.as_ref()) >= storage(requested.resources.as_ref().and_then(|r| r.requests.as_ref()))
+        && storage(offered.capacity.as_ref())
+            >= storage(requested.resources.as_ref().and_then(|resources| resources.requests.as_ref()))
         && is_selected()
 }
 
@@ -191,8 +192,10 @@ impl View {
 
     /// The VolumeAttachments of a PersistentVolume.
     pub fn attachments_of(&self, volume: &str) -> impl Iterator<Item = &Key> {
-        let all = self.volume_attachments.iter();
-        all.filter(move |(_, found)| found.json["spec"]["source"]["persistentVolumeName"] == volume).map(|(key, _)| key)
+        let attachments = self.volume_attachments.iter();
+        attachments
+            .filter(move |(_, found)| found.json["spec"]["source"]["persistentVolumeName"] == volume)
+            .map(|(key, _)| key)
     }
 
     /// The unbound claims.
@@ -222,7 +225,12 @@ impl View {
     /// The newest class marked as the default.
     pub fn default_class(&self) -> Option<&Arc<StorageClass>> {
         let is_marked = |class: &&Arc<StorageClass>| {
-            class.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT_MARK)).is_some_and(|mark| mark == "true")
+            class
+                .metadata
+                .annotations
+                .as_ref()
+                .and_then(|annotations| annotations.get(DEFAULT_MARK))
+                .is_some_and(|mark| mark == "true")
         };
         let created = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|at| at.0);
         let marked = self.storage_classes.values().filter(is_marked);

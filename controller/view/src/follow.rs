@@ -27,7 +27,7 @@ pub async fn follow(feed: impl Stream<Item = FeedEvent> + Send, publisher: Arc<P
                 is_reset = true;
             }
             FeedEvent::Object { resource, key, json } => batch.push((resource, key, json)),
-            FeedEvent::Kinds(these) => kinds = Some(these),
+            FeedEvent::Kinds(new_kinds) => kinds = Some(new_kinds),
             FeedEvent::Reached(reached) => {
                 let mut view = if is_reset { View::empty(publisher.last().disabled) } else { publisher.last() };
                 let changes = apply_batch(&mut view, batch.drain(..), guard);

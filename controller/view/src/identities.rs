@@ -36,20 +36,21 @@ impl Identities {
         };
 
         let owners = |identity: &Option<Arc<Identity>>| identity.as_ref().map(|i| i.owners.clone()).unwrap_or_default();
-        let had = owners(&before);
-        let has = owners(&new);
-        for owner in had.iter().filter(|o| !has.iter().any(|n| n.uid == o.uid)) {
+        let old_owners = owners(&before);
+        let new_owners = owners(&new);
+        for owner in old_owners.iter().filter(|owner| !new_owners.iter().any(|new_owner| new_owner.uid == owner.uid)) {
             self.dependents.remove(&owner.uid, &place);
         }
-        for owner in has.iter().filter(|o| !had.iter().any(|b| b.uid == o.uid)) {
+        for owner in new_owners.iter().filter(|owner| !old_owners.iter().any(|old_owner| old_owner.uid == owner.uid)) {
             self.dependents.insert(&owner.uid, place.clone());
         }
 
-        let [was, is] = [&before, &new].map(|identity| identity.as_ref().map(|i| i.uid.as_str()).unwrap_or_default());
-        if was != is {
-            self.uids.remove(was, &place);
-            if !is.is_empty() {
-                self.uids.insert(is, place);
+        let [old_uid, new_uid] =
+            [&before, &new].map(|identity| identity.as_ref().map(|identity| identity.uid.as_str()).unwrap_or_default());
+        if old_uid != new_uid {
+            self.uids.remove(old_uid, &place);
+            if !new_uid.is_empty() {
+                self.uids.insert(new_uid, place);
             }
         }
 

@@ -12,7 +12,7 @@ pub struct Index<V: Ord + Clone>(OrdSet<Entry<V>>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry<V> {
-    by: Arc<str>,
+    key: Arc<str>,
     found: V,
 }
 
@@ -27,7 +27,7 @@ impl<V> Equivalent<Entry<V>> for Before<'_> {
 
 impl<V> Comparable<Entry<V>> for Before<'_> {
     fn compare(&self, entry: &Entry<V>) -> Ordering {
-        self.0.cmp(&entry.by).then(Ordering::Less)
+        self.0.cmp(&entry.key).then(Ordering::Less)
     }
 }
 
@@ -39,24 +39,24 @@ impl<V: Ord + Clone> Default for Index<V> {
 
 impl<V: Ord + Clone> Index<V> {
     /// The values for a key, in order.
-    pub fn find<'a>(&'a self, by: &str) -> impl Iterator<Item = &'a V> {
-        self.entries(by).map(|entry| &entry.found)
+    pub fn find<'a>(&'a self, index_key: &str) -> impl Iterator<Item = &'a V> {
+        self.entries(index_key).map(|entry| &entry.found)
     }
 
-    fn entries<'a>(&'a self, by: &str) -> impl Iterator<Item = &'a Entry<V>> {
-        let before = Before(by);
+    fn entries<'a>(&'a self, index_key: &str) -> impl Iterator<Item = &'a Entry<V>> {
+        let before = Before(index_key);
         let from = self.0.range::<_, Before<'_>>((Bound::Excluded(&before), Bound::Unbounded));
-        from.take_while(move |entry| *entry.by == *by)
+        from.take_while(move |entry| *entry.key == *index_key)
     }
 
-    pub fn insert(&mut self, by: &str, found: V) {
+    pub fn insert(&mut self, index_key: &str, found: V) {
         // Entries with the same key share one string.
-        let interned = self.entries(by).next().map(|entry| entry.by.clone());
-        self.0.insert(Entry { by: interned.unwrap_or_else(|| by.into()), found });
+        let interned = self.entries(index_key).next().map(|entry| entry.key.clone());
+        self.0.insert(Entry { key: interned.unwrap_or_else(|| index_key.into()), found });
     }
 
-    pub fn remove(&mut self, by: &str, found: &V) {
-        self.0.remove(&Entry { by: by.into(), found: found.clone() });
+    pub fn remove(&mut self, index_key: &str, found: &V) {
+        self.0.remove(&Entry { key: index_key.into(), found: found.clone() });
     }
 }
 

@@ -50,7 +50,7 @@ fn controller(pod: &Pod) -> Option<&str> {
 impl Indexes {
     /// Updates the indexes for a pod change. Unchanged entries are skipped, because most changes only touch the status.
     pub fn pod(&mut self, key: &Arc<Key>, before: Option<&Pod>, after: Option<&Pod>) {
-        let was_and_is = |of: fn(&Pod) -> Option<&str>| [before.and_then(of), after.and_then(of)];
+        let was_and_is = |read: fn(&Pod) -> Option<&str>| [before.and_then(read), after.and_then(read)];
         update_one(&mut self.pods_by_node, key, was_and_is(node));
         update_one(&mut self.pods_by_controller, key, was_and_is(controller));
         let alone = |pod: &Pod| controller(pod).is_none().then_some(key.namespace.as_str());
@@ -66,16 +66,16 @@ impl Indexes {
 
         let devices = [before, after].map(|pod| pod.map_or(&[][..], |pod| &pod.devices[..]));
         if devices[0] != devices[1] {
-            let claims = devices.map(|all| {
-                all.iter().filter_map(|device| Some(by_name(&key.namespace, device.claim.as_ref()?))).collect()
+            let claims = devices.map(|devices| {
+                devices.iter().filter_map(|device| Some(by_name(&key.namespace, device.claim.as_ref()?))).collect()
             });
             update(&mut self.pods_by_devices, key, claims);
         }
 
-        let forgotten = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
-        if before.map(|p| &p.labels) != after.map(|p| &p.labels) && !forgotten {
+        let is_forgotten = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
+        if before.map(|pod| &pod.labels) != after.map(|pod| &pod.labels) && !is_forgotten {
             let labels = [before, after].map(|pod| {
-                let labels = pod.into_iter().flat_map(|p| &*p.labels);
+                let labels = pod.into_iter().flat_map(|pod| &*pod.labels);
                 labels.map(|(label, value)| by_label(&key.namespace, label, value)).collect()
             });
             update(&mut self.pods_by_label, key, labels);
@@ -85,8 +85,8 @@ impl Indexes {
     /// Updates the index for a slice change, given its old and new labels.
     pub fn slice(&mut self, key: &Arc<Key>, before: Option<&Labels>, after: Option<&Labels>) {
         let service = |labels: &Labels| Some(by_name(&key.namespace, labels.get(SERVICE_LABEL)?));
-        let [was, is] = [before, after].map(|labels| labels.and_then(service));
-        update_one(&mut self.slices_by_service, key, [was.as_deref(), is.as_deref()]);
+        let [old_service, new_service] = [before, after].map(|labels| labels.and_then(service));
+        update_one(&mut self.slices_by_service, key, [old_service.as_deref(), new_service.as_deref()]);
     }
 }
 
@@ -95,12 +95,20 @@ fn update_one(index: &mut Index<Arc<Key>>, key: &Arc<Key>, [before, after]: [Opt
     if before == after {
         return;
     }
-    before.iter().for_each(|by| index.remove(by, key));
-    after.iter().for_each(|by| index.insert(by, key.clone()));
+    for index_key in before.iter() {
+        index.remove(index_key, key);
+    }
+    for index_key in after.iter() {
+        index.insert(index_key, key.clone());
+    }
 }
 
 /// The same for sets of index keys.
 fn update(index: &mut Index<Arc<Key>>, key: &Arc<Key>, [before, after]: [BTreeSet<String>; 2]) {
-    before.difference(&after).for_each(|by| index.remove(by, key));
-    after.difference(&before).for_each(|by| index.insert(by, key.clone()));
+    for index_key in before.difference(&after) {
+        index.remove(index_key, key);
+    }
+    for index_key in after.difference(&before) {
+        index.insert(index_key, key.clone());
+    }
 }

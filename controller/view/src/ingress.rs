@@ -13,7 +13,12 @@ impl View {
             class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
         };
         let is_default = |class: &Arc<IngressClass>| {
-            class.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT)).is_some_and(|value| value == "true")
+            class
+                .metadata
+                .annotations
+                .as_ref()
+                .and_then(|annotations| annotations.get(DEFAULT))
+                .is_some_and(|value| value == "true")
         };
         match class_of(ingress) {
             _ if self.disabled.ingress => false,

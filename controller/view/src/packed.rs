@@ -17,13 +17,13 @@ pub struct Packed<T> {
     pub identity: Arc<Identity>,
     pub labels: Arc<Labels>,
     json: Bytes,
-    of: PhantomData<fn() -> T>,
+    object_type: PhantomData<fn() -> T>,
 }
 
 impl<T> Packed<T> {
     pub(crate) fn of(labels: Labels, RowContext { identity, bytes, shared }: RowContext<'_>) -> Self {
         let json = without_metadata_fields(bytes, &["managedFields"]).unwrap_or_else(|_| Bytes::copy_from_slice(bytes));
-        Packed { identity, labels: shared.labels.intern(labels), json, of: PhantomData }
+        Packed { identity, labels: shared.labels.intern(labels), json, object_type: PhantomData }
     }
 
     /// The JSON that [`Packed::read`] decodes, shared without copying.

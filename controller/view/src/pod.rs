@@ -158,7 +158,9 @@ struct ContainerJson {
 impl Status {
     /// `requested`: the value of the pod's lease annotation.
     fn lease(&self, requested: Option<&String>) -> Lease {
-        let confirms = |c: &ConditionJson| c.kind == LEASED && c.status == "True" && c.message.as_ref() == requested;
+        let confirms = |condition: &ConditionJson| {
+            condition.kind == LEASED && condition.status == "True" && condition.message.as_ref() == requested
+        };
         match requested {
             None => Lease::None,
             Some(_) if self.conditions.iter().any(confirms) => Lease::Armed,
@@ -171,16 +173,17 @@ impl Status {
     }
 
     fn trouble(&self) -> Option<Trouble> {
-        let is_unschedulable =
-            |c: &&ConditionJson| c.kind == "PodScheduled" && c.reason.as_deref() == Some("Unschedulable");
+        let is_unschedulable = |condition: &&ConditionJson| {
+            condition.kind == "PodScheduled" && condition.reason.as_deref() == Some("Unschedulable")
+        };
         if let Some(condition) = self.conditions.iter().find(is_unschedulable) {
             return Some(Trouble::unschedulable(condition.message.as_deref()));
         }
 
-        let of = |container: &ContainerJson| {
+        let container_trouble = |container: &ContainerJson| {
             Trouble::of_container(&container.name, container.restart_count, &container.state, &container.last_state)
         };
-        self.containers().filter_map(of).max_by_key(Trouble::rank)
+        self.containers().filter_map(container_trouble).max_by_key(Trouble::rank)
     }
 
     fn has_completed(&self, policies: &str) -> bool {
@@ -199,7 +202,7 @@ impl Status {
         let ended =
             || self.containers().filter_map(|container| Some((container, container.state.terminated.as_ref()?)));
         Some(Box::new(Termination {
-            at: ended().filter_map(|(_, how)| how.finished_at).max(),
+            at: ended().filter_map(|(_, termination)| termination.finished_at).max(),
             exits: ended().map(|(container, exit)| (container.name.clone(), exit.exit_code)).collect(),
             conditions: self
                 .conditions
@@ -217,19 +220,23 @@ const INITIAL_STATUS_WINDOW: SignedDuration = SignedDuration::from_secs(2);
 /// During a resize, counts the larger of a container's allocated and requested resources, ignoring infeasible requests
 /// (Kubernetes documentation, "Resize CPU and Memory Resources assigned to Containers").
 fn apply_pending_resize(spec: &mut PodSpec, status: &Status) {
-    let infeasible =
-        status.conditions.iter().any(|c| c.kind == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
+    let is_infeasible = status
+        .conditions
+        .iter()
+        .any(|condition| condition.kind == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible"));
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
-        let has = status
+        let allocated = status
             .containers()
             .find(|reported| reported.name == container.name)
             .map(|reported| &reported.allocated_resources);
-        let Some(requested) = container.resources.as_mut().and_then(|all| all.requests.as_mut()) else { continue };
-        for (name, has) in has.into_iter().flatten() {
-            let Some(requested) = requested.get_mut(name).filter(|requested| *requested != has) else { continue };
-            let amounts = Quantity::parse(&has.0).ok().zip(Quantity::parse(&requested.0).ok());
-            if amounts.is_some_and(|(has, requested)| infeasible || has > requested) {
-                requested.clone_from(has);
+        let Some(requested) = container.resources.as_mut().and_then(|resources| resources.requests.as_mut()) else {
+            continue;
+        };
+        for (name, allocated) in allocated.into_iter().flatten() {
+            let Some(requested) = requested.get_mut(name).filter(|requested| *requested != allocated) else { continue };
+            let amounts = Quantity::parse(&allocated.0).ok().zip(Quantity::parse(&requested.0).ok());
+            if amounts.is_some_and(|(allocated, requested)| is_infeasible || allocated > requested) {
+                requested.clone_from(allocated);
             }
         }
     }
@@ -253,7 +260,9 @@ impl Row for Pod {
     fn new(json: PodJson, rest: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> Pod {
         let PodJson { mut spec, mut status, .. } = json;
         let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
-        let is = |kind: &str, wanted: &str| status.conditions.iter().any(|c| c.kind == kind && c.status == wanted);
+        let has_condition = |kind: &str, wanted: &str| {
+            status.conditions.iter().any(|condition| condition.kind == kind && condition.status == wanted)
+        };
         let condition = |kind: &str| {
             status.conditions.iter().find(|condition| condition.kind == kind).map(|found| Condition {
                 holds: found.status == "True",
@@ -304,9 +313,9 @@ impl Row for Pod {
             was_ready: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
             ready,
             disrupted,
-            is_suspected: is(SUSPECTED, "True"),
+            is_suspected: has_condition(SUSPECTED, "True"),
             writes_host_path,
-            is_unschedulable: is("PodScheduled", "False"),
+            is_unschedulable: has_condition("PodScheduled", "False"),
             phase: shared.strings.intern(if status.phase.is_empty() { "Pending".to_owned() } else { status.phase }),
             identity,
         }

@@ -16,13 +16,13 @@ pub(crate) struct Pool<T: ?Sized + Eq + Hash>(Mutex<Parts<T>>);
 
 #[derive(Debug)]
 struct Parts<T: ?Sized> {
-    all: HashSet<Arc<T>>,
+    interned: HashSet<Arc<T>>,
     sweep_at: usize,
 }
 
 impl<T: ?Sized + Eq + Hash> Default for Pool<T> {
     fn default() -> Self {
-        Pool(Mutex::new(Parts { all: HashSet::new(), sweep_at: SWEEP_MIN }))
+        Pool(Mutex::new(Parts { interned: HashSet::new(), sweep_at: SWEEP_MIN }))
     }
 }
 
@@ -30,17 +30,17 @@ impl<T: ?Sized + Eq + Hash> Pool<T> {
     /// Returns the shared copy of a value.
     pub fn intern(&self, part: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
         let mut parts = self.0.lock();
-        if let Some(known) = parts.all.get(part.borrow()) {
+        if let Some(known) = parts.interned.get(part.borrow()) {
             return known.clone();
         }
-        if parts.all.len() >= parts.sweep_at {
-            parts.all.retain(|part| Arc::strong_count(part) > 1);
-            parts.sweep_at = SWEEP_MIN.max(parts.all.len() * 2);
+        if parts.interned.len() >= parts.sweep_at {
+            parts.interned.retain(|part| Arc::strong_count(part) > 1);
+            parts.sweep_at = SWEEP_MIN.max(parts.interned.len() * 2);
             let capacity = parts.sweep_at;
-            parts.all.shrink_to(capacity);
+            parts.interned.shrink_to(capacity);
         }
         let part = part.into();
-        parts.all.insert(part.clone());
+        parts.interned.insert(part.clone());
         part
     }
 }
@@ -57,7 +57,7 @@ mod tests {
         for n in 0..10 * SWEEP_MIN {
             pool.intern(n.to_string());
         }
-        assert!(pool.0.lock().all.len() <= 2 * SWEEP_MIN);
+        assert!(pool.0.lock().interned.len() <= 2 * SWEEP_MIN);
         assert!(Arc::ptr_eq(&one, &pool.intern("a")));
     }
 }

@@ -110,8 +110,8 @@ impl Volume {
 
     /// The name of its PVC, in a pod with this name.
     pub fn claim(self, pod: &str) -> Option<Box<str>> {
-        let own = self.ephemeral.map(|_| format!("{pod}-{}", self.name));
-        self.persistent_volume_claim.map(|claim| claim.claim_name).or(own).map(String::into_boxed_str)
+        let ephemeral_claim = self.ephemeral.map(|_| format!("{pod}-{}", self.name));
+        self.persistent_volume_claim.map(|claim| claim.claim_name).or(ephemeral_claim).map(String::into_boxed_str)
     }
 }
 
@@ -142,12 +142,21 @@ impl Hash for PodSpec {
         (&self.node_selector, self.priority, &self.scheduler_name, &self.subdomain).hash(state);
         for container in self.containers.iter().chain(&self.init_containers) {
             container.image.hash(state);
-            container.ports.iter().for_each(|port| (&port.name, port.container_port, port.host_port).hash(state));
-            let resources = container.resources.iter().flat_map(|all| [&all.requests, &all.limits]).flatten().flatten();
-            resources.for_each(|(name, amount)| (name, &amount.0).hash(state));
+            for port in &container.ports {
+                (&port.name, port.container_port, port.host_port).hash(state);
+            }
+            let resources = container
+                .resources
+                .iter()
+                .flat_map(|resources| [&resources.requests, &resources.limits])
+                .flatten()
+                .flatten();
+            for (name, amount) in resources {
+                (name, &amount.0).hash(state);
+            }
         }
-        self.tolerations
-            .iter()
-            .for_each(|toleration| (&toleration.key, &toleration.effect, toleration.toleration_seconds).hash(state));
+        for toleration in &self.tolerations {
+            (&toleration.key, &toleration.effect, toleration.toleration_seconds).hash(state);
+        }
     }
 }

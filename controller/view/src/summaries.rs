@@ -118,7 +118,8 @@ impl Row for Secret {
     }
 
     fn new(json: SecretJson, rest: Metadata, RowContext { identity, .. }: RowContext<'_>) -> Secret {
-        let text = |entry: Option<ByteString>| entry.and_then(|e| String::from_utf8(e.0).ok()).unwrap_or_default();
+        let text =
+            |entry: Option<ByteString>| entry.and_then(|bytes| String::from_utf8(bytes.0).ok()).unwrap_or_default();
         let annotation = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
         let is_pair =
             text(json.data.certificate).contains("CERTIFICATE-----") && text(json.data.key).contains("KEY-----");

@@ -84,13 +84,13 @@ impl Terminated {
     }
 }
 
-fn shortened(message: &str) -> String {
+fn shorten(message: &str) -> String {
     message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 impl Trouble {
     pub(crate) fn unschedulable(message: Option<&str>) -> Trouble {
-        Trouble::Unschedulable { message: shortened(message.unwrap_or_default()) }
+        Trouble::Unschedulable { message: shorten(message.unwrap_or_default()) }
     }
 
     pub(crate) fn of_container(name: &str, restarts: i32, state: &StateJson, last: &StateJson) -> Option<Trouble> {
@@ -118,9 +118,9 @@ impl Trouble {
             ("CrashLoopBackOff", Some(exit)) if exit.is_by_design() => Some(Trouble::Resting),
             ("CrashLoopBackOff", Some(exit)) => Some(crash(exit, None)),
             ("" | "ContainerCreating" | "PodInitializing", _) => {
-                (!message.is_empty()).then(|| Trouble::Preparing { message: shortened(message) })
+                (!message.is_empty()).then(|| Trouble::Preparing { message: shorten(message) })
             }
-            _ => Some(Trouble::Blocked { container: name.into(), message: shortened(&format!("{reason}: {message}")) }),
+            _ => Some(Trouble::Blocked { container: name.into(), message: shorten(&format!("{reason}: {message}")) }),
         }
     }
 

@@ -176,9 +176,10 @@ impl View {
     pub fn apply(&mut self, resource: &Resource, key: &Key, json: Option<&[u8]>) -> Result<Change, Unreadable> {
         let shared = self.shared.clone();
         let location = Location { resource: shared.resources.intern(resource.clone()), key: Arc::new(key.clone()) };
-        let is = |group: &str, plural: &str| resource.group == group && resource.plural == plural;
-        let pod = is("", "pods").then(|| self.pods.get(key).cloned()).flatten();
-        let slice = is("discovery.k8s.io", "endpointslices").then(|| self.endpoint_slices.get(key).cloned()).flatten();
+        let is_resource = |group: &str, plural: &str| resource.group == group && resource.plural == plural;
+        let pod = is_resource("", "pods").then(|| self.pods.get(key).cloned()).flatten();
+        let slice =
+            is_resource("discovery.k8s.io", "endpointslices").then(|| self.endpoint_slices.get(key).cloned()).flatten();
 
         let read = match (json, self.table(resource)) {
             (None, table) => {
@@ -208,12 +209,12 @@ impl View {
             ..Change::synthetic(resource.clone(), key.clone())
         };
 
-        if is("", "pods") {
+        if is_resource("", "pods") {
             let new = self.pods.get(key).cloned();
             change.nodes = [&pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
             self.indexes.pod(&location.key, pod.as_deref(), new.as_deref());
             change.labels_before = pod.map(|pod| pod.labels.clone());
-        } else if is("discovery.k8s.io", "endpointslices") {
+        } else if is_resource("discovery.k8s.io", "endpointslices") {
             let new = self.endpoint_slices.get(key).cloned();
             let labels = [&slice, &new].map(|slice| slice.as_ref().map(|slice| &*slice.labels));
             self.indexes.slice(&location.key, labels[0], labels[1]);
@@ -305,10 +306,11 @@ impl View {
         labels: &BTreeMap<String, String>,
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         let first = labels.iter().next().map(|(label, value)| by_label(namespace, label, value));
-        let some = first.into_iter().flat_map(|by| self.indexes.pods_by_label.find(&by).collect::<Vec<_>>());
-        self.pods_by_key(some).filter(|(_, pod)| {
-            let has = |(label, value)| pod.labels.get(label) == Some(value);
-            labels.iter().all(has)
+        let candidates =
+            first.into_iter().flat_map(|index_key| self.indexes.pods_by_label.find(&index_key).collect::<Vec<_>>());
+        self.pods_by_key(candidates).filter(|(_, pod)| {
+            let has_label = |(label, value)| pod.labels.get(label) == Some(value);
+            labels.iter().all(has_label)
         })
     }
 
@@ -321,8 +323,8 @@ impl View {
 
     /// All EndpointSlices of a Service, regardless of their manager.
     pub fn slices_of(&self, service: &Key) -> Vec<&Arc<Packed<EndpointSlice>>> {
-        let by = by_name(&service.namespace, &service.name);
-        self.indexes.slices_by_service.find(&by).filter_map(|key| self.endpoint_slices.get(key)).collect()
+        let index_key = by_name(&service.namespace, &service.name);
+        self.indexes.slices_by_service.find(&index_key).filter_map(|key| self.endpoint_slices.get(key)).collect()
     }
 }
 
