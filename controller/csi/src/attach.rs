@@ -23,7 +23,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// The finalizer that holds an attachment and its volume until the driver has detached it.
 pub fn finalizer(driver: &str) -> String {
-    format!("external-attacher/{}", driver.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
+    format!("external-attacher/{}", driver.replace(|character: char| !character.is_ascii_alphanumeric(), "-"))
 }
 
 pub fn volume_name(attachment: &Document) -> &str {
@@ -183,5 +183,7 @@ fn may_use(world: &CsiState<'_>, name: &str, volume: &String) -> bool {
     let is_fenced = fences && fencing::is_lease_withheld(node) && world.liveness.has_lapsed(name);
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.as_ref());
-    in_use.is_some_and(|all| all.contains(volume)) && !is_fenced && !taints.any(|taint| taint.key == OUT_OF_SERVICE)
+    in_use.is_some_and(|volumes| volumes.contains(volume))
+        && !is_fenced
+        && !taints.any(|taint| taint.key == OUT_OF_SERVICE)
 }

@@ -112,7 +112,9 @@ impl Controller {
         match request {
             Request::Create(mut request) => {
                 request.secrets = secrets;
-                request.volume_capabilities.iter_mut().for_each(|capability| capability.fit(counts_writers));
+                for capability in &mut request.volume_capabilities {
+                    capability.fit(counts_writers);
+                }
                 response.volume = self.create(request, is_taken).await?;
             }
             Request::Delete(request) => {

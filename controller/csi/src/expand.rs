@@ -75,9 +75,10 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
 }
 
 /// The PVC's conditions, with those of the resizer replaced by these types and messages.
-fn conditions(status: &PersistentVolumeClaimStatus, own: &[(&str, &str)]) -> Vec<Value> {
-    let is_replaced = |kind: &str| [RESIZING, RESIZE_ERROR].contains(&kind) || own.iter().any(|(new, _)| *new == kind);
+fn conditions(status: &PersistentVolumeClaimStatus, added: &[(&str, &str)]) -> Vec<Value> {
+    let is_replaced =
+        |kind: &str| [RESIZING, RESIZE_ERROR].contains(&kind) || added.iter().any(|(new, _)| *new == kind);
     let others = status.conditions.iter().flatten().filter(|condition| !is_replaced(&condition.type_));
-    let own = own.iter().map(|(kind, message)| json!({"type": kind, "status": "True", "message": message}));
-    others.map(|condition| json!(condition)).chain(own).collect()
+    let added = added.iter().map(|(kind, message)| json!({"type": kind, "status": "True", "message": message}));
+    others.map(|condition| json!(condition)).chain(added).collect()
 }

@@ -88,8 +88,8 @@ pub fn has_finalizer(object: &Identity, finalizer: &str) -> bool {
 
 /// Adds a finalizer, with the annotations needed to remove it later.
 pub fn add_finalizer(object: &Arc<Identity>, finalizer: &str, annotations: Value) -> Write {
-    let all = [&object.finalizers[..], &[finalizer.to_owned()]].concat();
-    Write::Change(object.clone(), json!({"metadata": {"finalizers": all, "annotations": annotations}}))
+    let finalizers = [&object.finalizers[..], &[finalizer.to_owned()]].concat();
+    Write::Change(object.clone(), json!({"metadata": {"finalizers": finalizers, "annotations": annotations}}))
 }
 
 pub fn remove_finalizer(object: &Arc<Identity>, finalizer: &str) -> Write {

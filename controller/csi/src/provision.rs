@@ -36,7 +36,7 @@ pub fn job(world: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Op
     let is_in_flight = is_provisioning(claim);
     let is_open = volume_name(claim).is_none();
     let about = (is_open || is_in_flight).then(|| world.claim_identity(key))??;
-    let driver = claim.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONER));
+    let driver = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PROVISIONER));
     let is_provisioned = world.volume(&format!("pvc-{}", about.uid)).is_some();
     let is_wanted = is_open && !about.deleting;
 
@@ -219,14 +219,16 @@ fn snapshot<'a>(world: &CsiState<'a>, key: &Key) -> Option<DataSource<'a>> {
     let snapshot = &world.view.snapshots.get(key)?.json;
     let name = meta::str_at(snapshot, &["status", "boundVolumeSnapshotContentName"]);
     let content = &world.view.snapshot_contents.get(&Key::new("", name))?.json;
-    let is_its = content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot);
+    let is_bound_to_snapshot = content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot);
     let id = content["status"]["snapshotHandle"].as_str()?.to_owned();
     let may_change =
         meta::annotation(content, "snapshot.storage.kubernetes.io/allow-volume-mode-change") == Some("true");
-    (is_its && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| DataSource {
-        source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
-        driver: meta::str_at(content, &["spec", "driver"]),
-        size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),
-        is_block: content["spec"]["sourceVolumeMode"].as_str().filter(|_| !may_change).map(|mode| mode == "Block"),
+    (is_bound_to_snapshot && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| {
+        DataSource {
+            source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
+            driver: meta::str_at(content, &["spec", "driver"]),
+            size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),
+            is_block: content["spec"]["sourceVolumeMode"].as_str().filter(|_| !may_change).map(|mode| mode == "Block"),
+        }
     })
 }

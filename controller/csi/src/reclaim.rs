@@ -24,7 +24,7 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
     let annotations = volume.object.metadata.annotations.clone().unwrap_or_default();
     let deletes_data = owner.is_some()
         && volume.driven.spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
-        && annotations.get(PROVISIONED_BY).is_some_and(|by| by == volume.driver());
+        && annotations.get(PROVISIONED_BY).is_some_and(|provisioner| provisioner == volume.driver());
     let attacher = attach::finalizer(volume.driver());
 
     let work = if has_finalizer(&about, &attacher) {

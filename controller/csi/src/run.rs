@@ -90,7 +90,7 @@ pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
         loop {
             tokio::select! {
                 () = sleep_until(due.max(rested)) => break,
-                Some(Ok((uid, changed))) = task.running.join_next() => task.ended(&uid, changed),
+                Some(Ok((uid, changed))) = task.running.join_next() => task.finish_job(&uid, changed),
                 received = updates.recv() => match received {
                     Ok(Changes::These(changes)) if !changes.iter().any(|change| concerns(change, has_drivers)) => {
                         continue;
@@ -150,7 +150,7 @@ impl Task {
         due
     }
 
-    fn ended(&mut self, uid: &str, changed: bool) {
+    fn finish_job(&mut self, uid: &str, changed: bool) {
         let Some(last) = self.last.get_mut(uid) else { return };
         last.backoff = if changed { Duration::ZERO } else { (last.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
         last.revision = Some(self.executor.client.revision());
@@ -211,21 +211,23 @@ impl Executor {
 
     async fn write(&self, about: &Identity, write: Write) -> Result<(), Box<Status>> {
         let kinds = self.leading.api.kinds().now();
-        let kind = |of: &Identity| kinds.by_resource(&of.resource.group, "v1", &of.resource.plural);
-        let (of, subresource, patch) = match write {
-            Write::Change(of, mut patch) => {
-                patch["metadata"]["resourceVersion"] = json!(of.resource_version);
-                (of, "", patch)
+        let kind = |identity: &Identity| kinds.by_resource(&identity.resource.group, "v1", &identity.resource.plural);
+        let (identity, subresource, patch) = match write {
+            Write::Change(identity, mut patch) => {
+                patch["metadata"]["resourceVersion"] = json!(identity.resource_version);
+                (identity, "", patch)
             }
-            Write::Status(of, status) => (of.clone(), "status", json!({"metadata": {"uid": of.uid}, "status": status})),
+            Write::Status(identity, status) => {
+                (identity.clone(), "status", json!({"metadata": {"uid": identity.uid}, "status": status}))
+            }
             Write::Create(object) => {
                 let kind = kinds.of_object(&object).ok_or_else(Status::no_such_resource)?;
                 return self.client.create(&kind, "", object).await.map(drop).map_err(Box::new);
             }
-            Write::Delete(of) => {
-                let options = DeleteOptions { uid: Some(of.uid.clone()), ..Default::default() };
-                let kind = kind(&of).ok_or_else(Status::no_such_resource)?;
-                return self.client.delete(&kind, "", &of.key.name, &options).await.map(drop).map_err(Box::new);
+            Write::Delete(identity) => {
+                let options = DeleteOptions { uid: Some(identity.uid.clone()), ..Default::default() };
+                let kind = kind(&identity).ok_or_else(Status::no_such_resource)?;
+                return self.client.delete(&kind, "", &identity.key.name, &options).await.map(drop).map_err(Box::new);
             }
             Write::Event(reason, message) => {
                 self.record_event(about, false, reason, message).await;
@@ -233,8 +235,10 @@ impl Executor {
             }
         };
 
-        let kind = kind(&of).ok_or_else(Status::no_such_resource)?;
-        self.client.patch(&kind, &of.key.namespace, &of.key.name, subresource, PatchType::Merge, &patch).await?;
+        let kind = kind(&identity).ok_or_else(Status::no_such_resource)?;
+        self.client
+            .patch(&kind, &identity.key.namespace, &identity.key.name, subresource, PatchType::Merge, &patch)
+            .await?;
         Ok(())
     }
 

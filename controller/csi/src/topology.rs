@@ -42,10 +42,11 @@ fn place(world: &CsiState<'_>, node: &str, driver: &str) -> Option<StringMap> {
 
 fn is_allowed(class: &StorageClass, labels: &StringMap) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
-    let mut each = terms.iter().map(|term| term.match_label_expressions.as_deref().unwrap_or_default());
+    let mut term_expressions = terms.iter().map(|term| term.match_label_expressions.as_deref().unwrap_or_default());
     terms.is_empty()
-        || each.any(|all| {
-            all.iter()
+        || term_expressions.any(|expressions| {
+            expressions
+                .iter()
                 .all(|expression| labels.get(&expression.key).is_some_and(|value| expression.values.contains(value)))
         })
 }
@@ -53,8 +54,9 @@ fn is_allowed(class: &StorageClass, labels: &StringMap) -> bool {
 /// The PV's node affinity. Null if the volume is accessible everywhere.
 pub fn affinity(places: &[Topology]) -> Value {
     let term = |place: &Topology| {
-        let each = place.segments.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
-        json!({"matchExpressions": each.collect::<Vec<_>>()})
+        let expressions =
+            place.segments.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
+        json!({"matchExpressions": expressions.collect::<Vec<_>>()})
     };
     let terms: Vec<_> = places.iter().filter(|place| !place.segments.is_empty()).map(term).collect();
     if terms.is_empty() { Value::Null } else { json!({"required": {"nodeSelectorTerms": terms}}) }

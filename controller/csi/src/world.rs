@@ -39,8 +39,8 @@ impl<'a> CsiState<'a> {
 
         let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let pods = self.view.pods_labelled("kube-system", &labels).map(|(_, pod)| pod);
-        let pods =
-            pods.filter(|pod| !pod.is_finished() && pod.identity.controller().is_none_or(|by| &*by.kind != "Node"));
+        let pods = pods
+            .filter(|pod| !pod.is_finished() && pod.identity.controller().is_none_or(|owner| &*owner.kind != "Node"));
         pods.filter_map(|pod| pod.node.as_deref().map(String::from)).collect()
     }
 
@@ -63,7 +63,7 @@ impl<'a> CsiState<'a> {
         let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let mut owners =
             self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
-        let waits = matches!(near, Near::Volume(_)) && owners.any(|by| &*by.kind == "DaemonSet");
+        let waits = matches!(near, Near::Volume(_)) && owners.any(|owner| &*owner.kind == "DaemonSet");
         let (near, far): (Vec<_>, Vec<_>) = self.trusted_nodes(driver).into_iter().partition(is_near);
         if near.is_empty() && !waits { far } else { near }
     }

@@ -213,7 +213,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
         }
         Action::Change { object, patch } => {
             let kind = kind(leading, &object.resource)?;
-            client.update(&kind, &object.key.namespace, changed(leading, object, patch)?).await
+            client.update(&kind, &object.key.namespace, patched_object(leading, object, patch)?).await
         }
         Action::Conditions { object, conditions } => {
             let Identity { resource, key, .. } = &**object;
@@ -222,7 +222,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
             client.patch(&kind, &key.namespace, &key.name, "status", PatchType::Strategic, &patch).await
         }
         Action::Sign { object, patch, account, account_uid } => {
-            let signed = signed(leading, changed(leading, object, patch)?, account, account_uid);
+            let signed = sign_token(leading, patched_object(leading, object, patch)?, account, account_uid);
             client.update(&*kind(leading, &object.resource)?, &object.key.namespace, signed).await
         }
         Action::Patch { resource, key, subresource, patch } => {
@@ -232,7 +232,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
         Action::Delete { resource, key, uid, resource_version, propagation, grace_seconds } => {
             let options = DeleteOptions {
                 grace_seconds: *grace_seconds,
-                uid: Some(uid.clone()).filter(|u| !u.is_empty()),
+                uid: Some(uid.clone()).filter(|uid| !uid.is_empty()),
                 resource_version: resource_version.clone(),
                 propagation: propagation.map(String::from),
                 ..Default::default()
@@ -287,7 +287,7 @@ async fn create(
 }
 
 /// The stored object with a merge patch applied.
-fn changed(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<Value, Status> {
+fn patched_object(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<Value, Status> {
     let Identity { resource, key, resource_version, .. } = object;
     let version = resource_version.parse().unwrap_or_default();
     let json = feed::full_object(leading.api.objects(), resource, key, version);
@@ -302,7 +302,7 @@ fn changed(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<
 }
 
 /// Adds a service account token to a Secret.
-fn signed(leading: &LeaderContext, mut secret: Value, account: &str, account_uid: &str) -> Value {
+fn sign_token(leading: &LeaderContext, mut secret: Value, account: &str, account_uid: &str) -> Value {
     let token = leading.api.account_token(&secret, account, account_uid);
     secret["data"]["token"] = base64::engine::general_purpose::STANDARD.encode(token).into();
     secret

@@ -23,8 +23,8 @@ pub struct Reporter(&'static str);
 impl Reporter {
     /// Also returns the previous counts, so counters continue across runs in this process.
     pub fn begin(name: &'static str) -> (Reporter, Counts) {
-        let mut all = CONTROLLERS.lock();
-        (Reporter(name), all.entry(name).or_default().counts)
+        let mut controllers = CONTROLLERS.lock();
+        (Reporter(name), controllers.entry(name).or_default().counts)
     }
 
     /// `ready` keys are queued, and `acting` keys have writes in flight.
@@ -48,27 +48,39 @@ pub fn metrics() -> String {
     text(&CONTROLLERS.lock())
 }
 
-fn text(all: &BTreeMap<&'static str, State>) -> String {
-    let plain = |name: &str, help: &str, of: fn(&State) -> u64| {
-        metrics::family(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), of(state) as f64)))
+fn text(controllers: &BTreeMap<&'static str, State>) -> String {
+    let scalar = |name: &str, help: &str, read: fn(&State) -> u64| {
+        metrics::family(
+            name,
+            help,
+            controllers.iter().map(|(name, state)| (labels(&[("name", name)]), read(state) as f64)),
+        )
     };
-    let times = |name: &str, help: &str, of: fn(&State) -> &Histogram| {
+    let times = |name: &str, help: &str, read: fn(&State) -> &Histogram| {
         let buckets = |histogram: &Histogram| metrics::Buckets {
             sum: histogram.sum_seconds,
             counts: BOUNDS.into_iter().chain([f64::INFINITY]).zip(histogram.buckets).collect(),
         };
-        metrics::histogram(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), buckets(of(state)))))
+        metrics::histogram(
+            name,
+            help,
+            controllers.iter().map(|(name, state)| (labels(&[("name", name)]), buckets(read(state)))),
+        )
     };
 
     [
-        plain("workqueue_depth", "Keys that wait to be reconciled.", |s| s.ready as u64),
-        plain("workqueue_adds_total", "Keys added to the queue.", |s| s.counts.adds),
-        plain("workqueue_retries_total", "Reconciliations that failed.", |s| s.counts.retries),
-        plain("skiff_controller_plans_total", "Reconciliations.", |s| s.counts.plans),
-        plain("skiff_controller_writing_plans_total", "Reconciliations that wrote.", |s| s.counts.writing_plans),
-        plain("skiff_controller_acting", "Keys with writes in flight.", |s| s.acting as u64),
-        times("workqueue_queue_duration_seconds", "Time that a key waits in the queue.", |s| &s.counts.queued),
-        times("workqueue_work_duration_seconds", "Time to reconcile a key, writes included.", |s| &s.counts.worked),
+        scalar("workqueue_depth", "Keys that wait to be reconciled.", |state| state.ready as u64),
+        scalar("workqueue_adds_total", "Keys added to the queue.", |state| state.counts.adds),
+        scalar("workqueue_retries_total", "Reconciliations that failed.", |state| state.counts.retries),
+        scalar("skiff_controller_plans_total", "Reconciliations.", |state| state.counts.plans),
+        scalar("skiff_controller_writing_plans_total", "Reconciliations that wrote.", |state| {
+            state.counts.writing_plans
+        }),
+        scalar("skiff_controller_acting", "Keys with writes in flight.", |state| state.acting as u64),
+        times("workqueue_queue_duration_seconds", "Time that a key waits in the queue.", |state| &state.counts.queued),
+        times("workqueue_work_duration_seconds", "Time to reconcile a key, writes included.", |state| {
+            &state.counts.worked
+        }),
     ]
     .concat()
 }

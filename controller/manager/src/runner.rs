@@ -35,7 +35,7 @@ pub struct Outcome {
 struct Busy {
     phase: Phase,
     /// The key was added again while busy.
-    again: bool,
+    should_requeue: bool,
     since: Timestamp,
 }
 
@@ -68,7 +68,7 @@ impl Runner {
     /// Enqueues the key.
     pub fn add(&mut self, key: Key, now: Timestamp) {
         match self.busy.get_mut(&key) {
-            Some(busy) if !bug!("equal_keys_at_once") => busy.again = !bug!("news_lost_while_busy"),
+            Some(busy) if !bug!("equal_keys_at_once") => busy.should_requeue = !bug!("news_lost_while_busy"),
             _ => {
                 if self.queue.add(key, now) {
                     self.counts.adds += 1;
@@ -87,7 +87,7 @@ impl Runner {
             return None;
         }
         let (key, since) = self.queue.pop()?;
-        self.busy.insert(key.clone(), Busy { phase: Phase::Planning, again: false, since: now });
+        self.busy.insert(key.clone(), Busy { phase: Phase::Planning, should_requeue: false, since: now });
         self.counts.plans += 1;
         self.counts.queued.observe(now.duration_since(since));
         Some(key)
@@ -143,7 +143,9 @@ impl Runner {
         while let Some(first) = self.waiting.first_entry()
             && *first.key() <= self.revision
         {
-            first.remove().iter().for_each(|key| self.free(key, now));
+            for key in first.remove().iter() {
+                self.free(key, now);
+            }
         }
     }
 
@@ -184,7 +186,7 @@ impl Runner {
 
     /// Marks the key idle, and requeues it if it was added while busy.
     fn free(&mut self, key: &Key, now: Timestamp) {
-        if self.busy.remove(key).is_some_and(|busy| busy.again) {
+        if self.busy.remove(key).is_some_and(|busy| busy.should_requeue) {
             self.add(key.clone(), now);
         }
     }

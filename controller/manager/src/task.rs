@@ -62,9 +62,9 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) ->
             tokio::time::sleep(PAUSE_AFTER_CLOCK_STEP).await;
             task.resync_all();
         }
-        let more = task.plan();
+        let has_more = task.plan();
         reporter.report(task.worker.counts(), task.worker.load());
-        if more {
+        if has_more {
             tokio::task::yield_now().await;
             continue;
         }
@@ -111,7 +111,7 @@ impl Task {
     /// Plans the next keys. Returns true if more may be ready.
     fn plan(&mut self) -> bool {
         let begun = Instant::now();
-        let (work, more) = self.worker.plan();
+        let (work, has_more) = self.worker.plan();
         self.planning += begun.elapsed();
 
         for work in work {
@@ -120,7 +120,7 @@ impl Task {
                 (work.key, outcome)
             }));
         }
-        more
+        has_more
     }
 
     fn wrote(&mut self, written: Result<(Key, Outcome), JoinError>) {

@@ -88,7 +88,11 @@ impl Worker {
         let mut result = Ok(());
         for change in relevant {
             match supervise::catch_panic(controller.name(), &change.key, || controller.keys(&view, change)) {
-                Ok(keys) => keys.into_iter().for_each(|key| self.runner.add(key, now)),
+                Ok(keys) => {
+                    for key in keys {
+                        self.runner.add(key, now);
+                    }
+                }
                 Err(_) => result = Err(NeedsResync),
             }
         }
@@ -103,9 +107,9 @@ impl Worker {
         let controller = self.writing.controller;
         let now = self.now();
         let view = self.writing.leading.view.read();
-        let all = supervise::catch_panic(controller.name(), &"all keys", || controller.all(&view))
+        let keys = supervise::catch_panic(controller.name(), &"all keys", || controller.all(&view))
             .map_err(|_| NeedsResync)?;
-        for key in all {
+        for key in keys {
             self.runner.add(key, now);
         }
         Ok(())

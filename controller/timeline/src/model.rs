@@ -185,13 +185,13 @@ impl Workload {
 
     /// All its phases, each storage phase before the step that waits for it.
     pub fn all_phases(&self) -> Vec<Phase> {
-        let mut all = [&self.storage_phases[..], &self.phases].concat();
-        all.sort_by_key(|phase| match phase.step {
+        let mut ordered = [&self.storage_phases[..], &self.phases].concat();
+        ordered.sort_by_key(|phase| match phase.step {
             Step::Fence => Step::Creation,
             Step::Attach => Step::Start,
             step => step,
         });
-        all
+        ordered
     }
 
     pub(crate) fn add(&mut self, added: Phase) {
@@ -201,11 +201,11 @@ impl Workload {
         match phases.binary_search_by_key(&added.step, |phase| phase.step) {
             Err(index) => phases.insert(index, added),
             Ok(index) => {
-                let all = &mut phases[index];
-                all.from_ms = all.from_ms.min(added.from_ms);
-                all.to_ms = all.to_ms.max(added.to_ms);
-                all.longest_ms = all.longest_ms.max(added.longest_ms);
-                all.count += 1;
+                let merged = &mut phases[index];
+                merged.from_ms = merged.from_ms.min(added.from_ms);
+                merged.to_ms = merged.to_ms.max(added.to_ms);
+                merged.longest_ms = merged.longest_ms.max(added.longest_ms);
+                merged.count += 1;
             }
         }
     }

@@ -195,7 +195,9 @@ impl Recorder {
                 self.node_changed(node, at);
             }
 
-            let is_awaited = || self.trackers.values().flatten().any(|t| t.incident == id && t.awaits_restoration());
+            let is_awaited = || {
+                self.trackers.values().flatten().any(|tracker| tracker.incident == id && tracker.awaits_restoration())
+            };
             let ended_ms = end_ms.map_or(0, |end_ms| at.now_ms - end_ms);
             if ended_ms > LINGER_MAX_MS || (ended_ms > LINGER_MS && has_counts && !is_awaited()) {
                 self.close(&id);
@@ -220,12 +222,16 @@ impl Recorder {
         incident.start_ms = incident.phases.first().map_or(incident.detected_ms, |phase| phase.from_ms);
 
         let (all_max, source_max) = incident.r#type.limits();
-        let all: Vec<_> = self.incidents.values().filter(|other| other.r#type == incident.r#type).collect();
+        let same_type: Vec<_> = self.incidents.values().filter(|other| other.r#type == incident.r#type).collect();
         let is_same_source = |other: &&&Incident| {
             other.namespace == incident.namespace && (!other.namespace.is_empty() || other.name == incident.name)
         };
-        let same: Vec<_> = all.iter().filter(is_same_source).collect();
-        let oldest = if same.len() >= source_max { Some(*same[0]) } else { (all.len() >= all_max).then(|| all[0]) };
+        let same_source: Vec<_> = same_type.iter().filter(is_same_source).collect();
+        let oldest = if same_source.len() >= source_max {
+            Some(*same_source[0])
+        } else {
+            (same_type.len() >= all_max).then(|| same_type[0])
+        };
         if let Some(oldest) = oldest.map(|oldest| oldest.id.clone()) {
             self.remove(&oldest, now_ms);
         }
@@ -298,7 +304,9 @@ impl Recorder {
     fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
         let mut slice = None;
         let mut changed = Vec::new();
-        for tracker in self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|t| t.awaits_endpoints()) {
+        for tracker in
+            self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|tracker| tracker.awaits_endpoints())
+        {
             let decode = || skiff_json::from_slice::<Slice>(&at.view.endpoint_slices.get(key)?.json()).ok();
             let Some(slice) = slice.get_or_insert_with(decode) else { return };
             let Some(incident) = self.incidents.get_mut(&tracker.incident) else { continue };

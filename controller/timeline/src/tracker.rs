@@ -216,9 +216,9 @@ impl Tracker {
         let has_new_failure = incident.end_ms.is_none() && self.note_failure(&mut incident.workloads[index], pod);
         let Some(progress) = self.pods.get_mut(&after.uid) else { return has_new_failure };
         let workload = &mut incident.workloads[index];
-        let was = progress.next;
+        let old_next = progress.next;
         // A node confirms a pod's lease as soon as it has mounted the volumes.
-        let has_attached = was == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
+        let has_attached = old_next == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
         if has_attached && let Some(since_ms) = progress.since_ms.replace(now_ms) {
             workload.add(Phase::new(Step::Attach, since_ms, now_ms));
         }
@@ -230,15 +230,15 @@ impl Tracker {
         if let Some((named, node)) = progress.named.zip(pod.node.as_deref()) {
             node.clone_into(&mut workload.pods[named].node);
         }
-        progress.next != was || has_attached || has_new_failure
+        progress.next != old_next || has_attached || has_new_failure
     }
 
     /// Returns whether the workload's failure changed.
     fn note_failure(&mut self, workload: &mut Workload, pod: &Pod) -> bool {
-        let Some(own) = self.failures.get_mut(&pod.identity.uid).filter(|_| !pod.identity.deleting) else {
+        let Some(pod_failures) = self.failures.get_mut(&pod.identity.uid).filter(|_| !pod.identity.deleting) else {
             return false;
         };
-        *own = failure_of(pod);
+        *pod_failures = failure_of(pod);
 
         let failure = self.failures.values().flatten().next().cloned();
         let has_changed = workload.failure != failure;

@@ -51,7 +51,7 @@ impl Incident {
         let span_ms = self.traffic_end_ms().min(now_ms - DELAY_MS) - from_ms;
         let step_ms = (span_ms.max(0) / (POINTS_MAX * bucket) + 1) * bucket;
         let mut rates = Rates { from_ms, step_ms, ..Rates::default() };
-        for start in (0..span_ms / step_ms).map(|n| from_ms + n * step_ms) {
+        for start in (0..span_ms / step_ms).map(|step| from_ms + step * step_ms) {
             let per_second = |count: f64| (count * 10_000.0 / step_ms as f64).round() / 10.0;
             let [requests, errors] = (source.sum)(start, start + step_ms).map(per_second);
             rates.requests.push(requests);
