@@ -26,18 +26,19 @@ impl Controller for Accounts {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.namespaces.iter().map(|(k, _)| k.clone()).collect()
+        view.namespaces.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let active = c.view.namespaces.get(key).is_some_and(|n| n.metadata.deletion_timestamp.is_none());
-        if !active {
+        let is_active =
+            context.view.namespaces.get(key).is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_none());
+        if !is_active {
             return plan;
         }
 
         let accounts = Resource::new("", "v1", "serviceaccounts");
-        if c.view.identity_at(&accounts, &Key::new(&key.name, "default")).is_none() {
+        if context.view.identity_at(&accounts, &Key::new(&key.name, "default")).is_none() {
             let object = json!({"apiVersion": "v1", "kind": "ServiceAccount",
             "metadata": {"name": "default", "namespace": key.name}});
             plan.push(Action::Create { resource: accounts, object, announce: None });
@@ -45,15 +46,15 @@ impl Controller for Accounts {
 
         let maps = Resource::new("", "v1", "configmaps");
         let map_key = Key::new(&key.name, CA_MAP);
-        let data = json!({"ca.crt": c.settings.ca});
-        match c.view.config_maps.get(&map_key) {
+        let data = json!({"ca.crt": context.settings.ca});
+        match context.view.config_maps.get(&map_key) {
             None => {
                 let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": data,
                 "metadata": {"name": CA_MAP, "namespace": key.name, "annotations": {
                     "kubernetes.io/description": "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters."}}});
                 plan.push(Action::Create { resource: maps, object, announce: None });
             }
-            Some(map) if map.ca.as_deref() != Some(&c.settings.ca) => {
+            Some(map) if map.ca.as_deref() != Some(&context.settings.ca) => {
                 plan.push(Action::Change { object: map.identity.clone(), patch: json!({"data": data}) });
             }
             Some(_) => {}

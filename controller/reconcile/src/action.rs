@@ -125,7 +125,7 @@ impl Plan {
     }
     /// Requeues the key at `at`, unless an earlier time is set.
     pub fn requeue_at(&mut self, at: Timestamp) {
-        self.again_at = Some(self.again_at.map_or(at, |t| t.min(at)));
+        self.again_at = Some(self.again_at.map_or(at, |earlier| earlier.min(at)));
     }
 }
 

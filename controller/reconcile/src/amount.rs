@@ -3,14 +3,14 @@
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// Returns the count, or the percentage of `total` rounded up or down. An unset value is zero.
-pub fn resolve(amount: Option<&IntOrString>, total: i32, up: bool) -> i32 {
+pub fn resolve(amount: Option<&IntOrString>, total: i32, should_round_up: bool) -> i32 {
     match amount {
         None => 0,
-        Some(IntOrString::Int(n)) => (*n).max(0),
+        Some(IntOrString::Int(count)) => (*count).max(0),
         Some(IntOrString::String(text)) => {
             let percent: f64 = text.trim_end_matches('%').parse().unwrap_or(0.0);
             let exact = f64::from(total) * percent / 100.0;
-            (if up { exact.ceil() } else { exact.floor() }) as i32
+            (if should_round_up { exact.ceil() } else { exact.floor() }) as i32
         }
     }
 }

@@ -40,7 +40,9 @@ pub fn failures(ended: &Pod, now: Timestamp) -> i32 {
 /// these counts, and any others start at zero.
 pub fn open(ended: &[Arc<Pod>], active: &[Arc<Pod>], now: Timestamp) -> Vec<i32> {
     let mut slots = BTreeMap::<i32, usize>::new();
-    ended.iter().for_each(|pod| *slots.entry(failures(pod, now)).or_default() += 1);
+    for pod in ended {
+        *slots.entry(failures(pod, now)).or_default() += 1;
+    }
     for pod in ended.iter().chain(active) {
         if let Some(count) = slots.get_mut(&pod.failures_before) {
             *count = count.saturating_sub(1);

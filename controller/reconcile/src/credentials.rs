@@ -24,26 +24,28 @@ impl Controller for Credentials {
         match (change.resource.group.as_str(), change.resource.plural.as_str()) {
             ("", "secrets") => vec![change.key.clone()],
             ("", "serviceaccounts") => {
-                let own = view.secrets.namespace(&change.key.namespace);
-                let own = own.filter(|(_, s)| credential(s).is_some_and(|of| of.account == change.key.name));
-                own.map(|(k, _)| k.clone()).collect()
+                let secrets = view.secrets.namespace(&change.key.namespace);
+                let secrets = secrets.filter(|(_, secret)| {
+                    credential(secret).is_some_and(|credential| credential.account == change.key.name)
+                });
+                secrets.map(|(key, _)| key.clone()).collect()
             }
             _ => Vec::new(),
         }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.secrets.iter().filter(|(_, s)| credential(s).is_some()).map(|(k, _)| k.clone()).collect()
+        view.secrets.iter().filter(|(_, secret)| credential(secret).is_some()).map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(secret) = c.view.secrets.get(key) else { return plan };
+        let Some(secret) = context.view.secrets.get(key) else { return plan };
         let Some(written) = credential(secret).filter(|_| !secret.identity.deleting) else { return plan };
 
         let accounts = Resource::new("", "v1", "serviceaccounts");
-        let account = c.view.identity_at(&accounts, &Key::new(&key.namespace, &written.account));
-        let uid = account.map(|a| a.uid.clone()).unwrap_or_default();
+        let account = context.view.identity_at(&accounts, &Key::new(&key.namespace, &written.account));
+        let uid = account.map(|account| account.uid.clone()).unwrap_or_default();
         let expected_uid = &written.account_uid;
         // A recreated ServiceAccount with the same name does not inherit the Secret.
         if uid.is_empty() || !expected_uid.is_empty() && *expected_uid != uid {
@@ -58,7 +60,7 @@ impl Controller for Credentials {
             return plan;
         }
 
-        let ca = if c.settings.ca.is_empty() { &written.ca } else { &c.settings.ca };
+        let ca = if context.settings.ca.is_empty() { &written.ca } else { &context.settings.ca };
         let wanted = Credential {
             account_uid: uid.clone(),
             namespace: key.namespace.clone(),
@@ -69,7 +71,7 @@ impl Controller for Credentials {
         let text = |text: &str| json!(ByteString(text.into()));
         let data = json!({"namespace": text(&wanted.namespace)});
         let mut patch = json!({"metadata": {"annotations": {ACCOUNT_UID: uid}}, "data": data});
-        if !c.settings.ca.is_empty() {
+        if !context.settings.ca.is_empty() {
             patch["data"]["ca.crt"] = text(ca);
         }
 

@@ -31,15 +31,15 @@ impl Controller for Ephemeral {
         view.pods.iter().filter(|(_, pod)| !pod.ephemeral.is_empty()).map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = c.view.pods.get(key).filter(|pod| !pod.is_deleting() && !pod.is_finished()) else {
+        let Some(pod) = context.view.pods.get(key).filter(|pod| !pod.is_deleting() && !pod.is_finished()) else {
             return plan;
         };
 
         let resource = Resource::new("", "v1", "persistentvolumeclaims");
         for (name, template) in &pod.ephemeral {
-            match c.view.identity_at(&resource, &Key::new(&key.namespace, &**name)) {
+            match context.view.identity_at(&resource, &Key::new(&key.namespace, &**name)) {
                 Some(claim) if claim.controller().is_some_and(|owner| owner.uid == pod.identity.uid) => {}
                 Some(_) => {
                     let note = EventNote {
@@ -54,7 +54,7 @@ impl Controller for Ephemeral {
                             key.namespace
                         ),
                     };
-                    plan.actions.extend(note.once(c.view));
+                    plan.actions.extend(note.once(context.view));
                 }
                 None => {
                     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": pod.identity.uid,

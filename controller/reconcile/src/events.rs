@@ -24,14 +24,15 @@ impl Controller for Events {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.events.iter().map(|(k, _)| k.clone()).collect()
+        view.events.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(event) = c.view.events.get(key) else { return plan };
-        let expires_at = after(event.last.unwrap_or(c.now), SignedDuration::from_secs(c.settings.event_ttl_seconds));
-        if c.now < expires_at {
+        let Some(event) = context.view.events.get(key) else { return plan };
+        let expires_at =
+            after(event.last.unwrap_or(context.now), SignedDuration::from_secs(context.settings.event_ttl_seconds));
+        if context.now < expires_at {
             plan.requeue_at(expires_at);
             return plan;
         }

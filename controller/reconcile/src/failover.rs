@@ -89,7 +89,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
     };
 
     let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
-        Some(own) => own,
+        Some(explicit) => explicit,
         None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
             return Policy::Wait(Wait::Stays);
         }
@@ -131,7 +131,7 @@ fn needs_host_data(view: &View, pod: &Pod) -> bool {
 
 /// Whether the pod and its replacement would share a single-writer PVC. Ephemeral PVCs are not shared.
 fn has_exclusive_claim(view: &View, pod: &Pod) -> bool {
-    let mut shared = pod.claims.iter().filter(|name| pod.ephemeral.iter().all(|(own, _)| own != *name));
+    let mut shared = pod.claims.iter().filter(|name| pod.ephemeral.iter().all(|(ephemeral, _)| ephemeral != *name));
     shared.any(|name| {
         let claim = view.persistent_volume_claims.get(&Key::new(&pod.identity.key.namespace, &**name));
         let modes = claim.and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
@@ -161,8 +161,8 @@ fn tolerates_forever(pod: &Pod, effect: &str) -> bool {
 /// are ignored, because they change too often to drive fencing leases.
 fn could_move_to(pod: &Pod, node: &Node) -> bool {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let none = Labels::new();
-    let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+    let no_labels = Labels::new();
+    let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);
     let affinity = pod.spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
 
@@ -174,8 +174,9 @@ fn could_move_to(pod: &Pod, node: &Node) -> bool {
 
     pod.node.as_deref() != Some(name)
         && pod.spec.node_selector.iter().all(|(label, value)| labels.get(label) == Some(value))
-        && required
-            .is_none_or(|all| all.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(name, labels)))
+        && required.is_none_or(|selector| {
+            selector.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(name, labels))
+        })
         && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
 }
 

@@ -111,7 +111,8 @@ impl Liveness {
     /// Whether more than half of the nodes are missing heartbeats. This server is then probably the one cut off, so no
     /// pods are moved. Late nodes count, because they may have failed together with the lost ones.
     pub fn is_partitioned(&self) -> bool {
-        let silent = self.0.values().filter(|l| !matches!(l, NodeLiveness::Live | NodeLiveness::Awaited)).count();
+        let silent =
+            self.0.values().filter(|liveness| !matches!(liveness, NodeLiveness::Live | NodeLiveness::Awaited)).count();
         silent * 2 > self.0.len()
     }
 }

@@ -31,24 +31,25 @@ impl Controller for Namespaces {
             return vec![change.key.clone()];
         }
         let namespace = Key::new("", &change.key.namespace);
-        let deleting = view.namespaces.get(&namespace).is_some_and(|n| n.metadata.deletion_timestamp.is_some());
-        if change.gone && deleting { vec![namespace] } else { Vec::new() }
+        let is_deleting =
+            view.namespaces.get(&namespace).is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some());
+        if change.gone && is_deleting { vec![namespace] } else { Vec::new() }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.namespaces.iter().map(|(k, _)| k.clone()).collect()
+        view.namespaces.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(namespace) = c.view.namespaces.get(key) else { return plan };
+        let Some(namespace) = context.view.namespaces.get(key) else { return plan };
         if namespace.metadata.deletion_timestamp.is_none() {
             return plan;
         }
 
-        let content: Vec<_> = c.view.identities_in(&key.name).collect();
+        let content: Vec<_> = context.view.identities_in(&key.name).collect();
         let is_pod = |object: &Identity| *object.resource == pods::resource();
-        let has_pods = content.iter().any(|o| is_pod(o));
+        let has_pods = content.iter().any(|object| is_pod(object));
         for object in &content {
             if !object.deleting && (is_pod(object) == has_pods || bug!("pods_do_not_go_first")) {
                 plan.push(Action::Delete {
@@ -64,20 +65,23 @@ impl Controller for Namespaces {
 
         if !content.is_empty() && !bug!("namespace_ends_early") {
             // Report remaining content only once every deletion has been issued, or when deletion is slow.
-            let deleted_at = namespace.metadata.deletion_timestamp.as_ref().map_or(c.now, |time| time.0);
-            if plan.actions.is_empty() || c.now > after(deleted_at, REPORT_AFTER) {
-                report_remaining(c, namespace, &content, &mut plan);
+            let deleted_at = namespace.metadata.deletion_timestamp.as_ref().map_or(context.now, |time| time.0);
+            if plan.actions.is_empty() || context.now > after(deleted_at, REPORT_AFTER) {
+                report_remaining(context, namespace, &content, &mut plan);
             }
-            plan.requeue_at(after(c.now, SignedDuration::from_secs(2)));
+            plan.requeue_at(after(context.now, SignedDuration::from_secs(2)));
             return plan;
         }
 
         let mut finalized = (**namespace).clone();
         let spec = finalized.spec.get_or_insert_default();
-        let ours = spec.finalizers.as_ref().is_some_and(|f| f.iter().any(|f| f == "kubernetes"));
-        if ours {
+        let has_our_finalizer = spec
+            .finalizers
+            .as_ref()
+            .is_some_and(|finalizers| finalizers.iter().any(|finalizer| finalizer == "kubernetes"));
+        if has_our_finalizer {
             if let Some(finalizers) = &mut spec.finalizers {
-                finalizers.retain(|f| f != "kubernetes");
+                finalizers.retain(|finalizer| finalizer != "kubernetes");
             }
             plan.push(Action::Finalize { object: value(&finalized) });
         }
@@ -90,16 +94,23 @@ impl Controller for Namespaces {
 
     /// Either a deletion was denied or, if no local content remains, an aggregated API server still has content or does
     /// not respond.
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
-        let Some(namespace) = c.view.namespaces.get(key) else { return Vec::new() };
-        let updates = match c.view.identities_in(&key.name).next() {
-            Some(_) => (
-                CONTENT_FAILURE,
-                ("True", "ContentDeletionFailed", format!("Failed to delete all resource types: {cause}")),
-            ),
-            None => ("NamespaceDeletionDiscoveryFailure", ("True", "DiscoveryFailed", cause.to_owned())),
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(namespace) = context.view.namespaces.get(key) else { return Vec::new() };
+        let update = match context.view.identities_in(&key.name).next() {
+            Some(_) => ConditionUpdate {
+                type_: CONTENT_FAILURE,
+                status: "True",
+                reason: "ContentDeletionFailed",
+                message: format!("Failed to delete all resource types: {cause}"),
+            },
+            None => ConditionUpdate {
+                type_: "NamespaceDeletionDiscoveryFailure",
+                status: "True",
+                reason: "DiscoveryFailed",
+                message: cause.to_owned(),
+            },
         };
-        set_conditions(c, namespace, [updates]).into_iter().collect()
+        set_conditions(context, namespace, [update]).into_iter().collect()
     }
 }
 
@@ -109,24 +120,31 @@ const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
 /// Content that remains after this long is reported in the status.
 const REPORT_AFTER: SignedDuration = SignedDuration::from_secs(5);
 
-/// A condition's type, status, reason and message.
-type ConditionUpdate = (&'static str, (&'static str, &'static str, String));
+/// The new state of one of a namespace's conditions.
+struct ConditionUpdate {
+    type_: &'static str,
+    status: &'static str,
+    reason: &'static str,
+    message: String,
+}
 
 /// Reports the remaining content and finalizers in the namespace's status.
-fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>], plan: &mut Plan) {
+fn report_remaining(context: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>], plan: &mut Plan) {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
     for object in content {
         let Resource { group, plural, .. } = &*object.resource;
         let name = if group.is_empty() { plural.clone() } else { format!("{plural}.{group}") };
         *kinds.entry(name).or_default() += 1;
-        object.finalizers.iter().for_each(|f| *holders.entry(f).or_default() += 1);
+        for finalizer in object.finalizers.iter() {
+            *holders.entry(finalizer).or_default() += 1;
+        }
     }
 
-    let list = |all: Vec<String>| all.join(", ");
-    let remaining = list(kinds.iter().map(|(kind, n)| format!("{kind}. has {n} resource instances")).collect());
-    let held = list(holders.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect());
-    let held = match held.as_str() {
+    let list = |items: Vec<String>| items.join(", ");
+    let remaining = list(kinds.iter().map(|(kind, count)| format!("{kind}. has {count} resource instances")).collect());
+    let held = list(holders.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect());
+    let (status, reason, message) = match held.as_str() {
         "" => ("False", "ContentHasNoFinalizers", "All content-preserving finalizers finished".to_string()),
         held => {
             let message = format!("Some content in the namespace has finalizers remaining: {held}");
@@ -135,48 +153,59 @@ fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc
     };
 
     let updates = [
-        (
-            "NamespaceDeletionDiscoveryFailure",
-            ("False", "ResourcesDiscovered", "All resources successfully discovered".to_string()),
-        ),
-        (
-            "NamespaceDeletionGroupVersionParsingFailure",
-            ("False", "ParsedGroupVersions", "All legacy kube types successfully parsed".to_string()),
-        ),
-        (
-            CONTENT_FAILURE,
-            ("False", "ContentDeleted", "All content successfully deleted, may be waiting on finalization".to_string()),
-        ),
-        (
-            "NamespaceContentRemaining",
-            ("True", "SomeResourcesRemain", format!("Some resources are remaining: {remaining}")),
-        ),
-        ("NamespaceFinalizersRemaining", held),
+        ConditionUpdate {
+            type_: "NamespaceDeletionDiscoveryFailure",
+            status: "False",
+            reason: "ResourcesDiscovered",
+            message: "All resources successfully discovered".to_string(),
+        },
+        ConditionUpdate {
+            type_: "NamespaceDeletionGroupVersionParsingFailure",
+            status: "False",
+            reason: "ParsedGroupVersions",
+            message: "All legacy kube types successfully parsed".to_string(),
+        },
+        ConditionUpdate {
+            type_: CONTENT_FAILURE,
+            status: "False",
+            reason: "ContentDeleted",
+            message: "All content successfully deleted, may be waiting on finalization".to_string(),
+        },
+        ConditionUpdate {
+            type_: "NamespaceContentRemaining",
+            status: "True",
+            reason: "SomeResourcesRemain",
+            message: format!("Some resources are remaining: {remaining}"),
+        },
+        ConditionUpdate { type_: "NamespaceFinalizersRemaining", status, reason, message },
     ];
 
     // While deletions are still being issued, only their results can set the deletion failure condition.
     let has_pending_deletes = !plan.actions.is_empty();
-    let updates = updates.into_iter().filter(|(kind, _)| !has_pending_deletes || *kind != CONTENT_FAILURE);
-    plan.actions.extend(set_conditions(c, namespace, updates));
+    let updates = updates.into_iter().filter(|update| !has_pending_deletes || update.type_ != CONTENT_FAILURE);
+    plan.actions.extend(set_conditions(context, namespace, updates));
 }
 
 /// The status update that sets these conditions, or None if they are already set.
 fn set_conditions(
-    c: &Context<'_>,
+    context: &Context<'_>,
     namespace: &Arc<Namespace>,
     updates: impl IntoIterator<Item = ConditionUpdate>,
 ) -> Option<Action> {
     let mut changed = (**namespace).clone();
     let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
-    for (type_, (status, reason, message)) in updates {
-        let old = conditions.iter_mut().find(|o| o.type_ == type_);
-        let since = old.as_ref().filter(|o| o.status == status).and_then(|o| o.last_transition_time.clone());
+    for ConditionUpdate { type_, status, reason, message } in updates {
+        let old = conditions.iter_mut().find(|condition| condition.type_ == type_);
+        let since = old
+            .as_ref()
+            .filter(|condition| condition.status == status)
+            .and_then(|condition| condition.last_transition_time.clone());
         let new = NamespaceCondition {
             type_: type_.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),
-            last_transition_time: since.or_else(|| Some(time(c.now))),
+            last_transition_time: since.or_else(|| Some(time(context.now))),
         };
         match old {
             Some(old) => *old = new,

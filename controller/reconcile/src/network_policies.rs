@@ -24,10 +24,10 @@ impl Controller for NetworkPolicies {
         view.network_policies.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let event = c.view.network_policies.get(key).and_then(|policy| {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let event = context.view.network_policies.get(key).and_then(|policy| {
             let message = format!("this policy isolates its pods and allows nothing: {}", policy.compiled.excess()?);
-            EventNote::warning(&policy.packed.identity, "NetworkPolicy", "TooLarge", message).once(c.view)
+            EventNote::warning(&policy.packed.identity, "NetworkPolicy", "TooLarge", message).once(context.view)
         });
         Plan { actions: event.into_iter().collect(), again_at: None }
     }

@@ -40,11 +40,11 @@ pub fn chains(actions: &[Action]) -> Vec<Vec<&Action>> {
     let mut last = None;
     let mut rest = None;
     for action in actions {
-        let own = || match action {
+        let own_target = || match action {
             Action::Event(_) => last,
             _ => object(action).map(|object| *known.entry(object).or_insert(chains.len())),
         };
-        let chain = rest.or_else(own).unwrap_or(chains.len());
+        let chain = rest.or_else(own_target).unwrap_or(chains.len());
 
         match chains.get_mut(chain) {
             Some(chain) => chain.push(action),

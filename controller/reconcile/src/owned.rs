@@ -9,7 +9,7 @@ use skiff_view::{Identity, Key, Labels, Owner, Resource};
 
 /// The object's controller reference.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
-    meta.owner_references.iter().flatten().find(|o| o.controller == Some(true))
+    meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
 /// Compiles a selector. An invalid one matches nothing; validation rejects those earlier.
@@ -18,7 +18,7 @@ pub fn selector(typed: &TypedSelector) -> LabelSelector {
 }
 
 pub fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
-    selector.matches_with(|key| labels.and_then(|l| l.get(key)).map(String::as_str))
+    selector.matches_with(|key| labels.and_then(|labels| labels.get(key)).map(String::as_str))
 }
 
 /// The action that an owner should take for one candidate.
@@ -33,13 +33,13 @@ pub enum Claim {
 }
 
 /// Decides by controller reference and selector, as Kubernetes' ControllerRefManager does.
-pub fn claim(owner_uid: &str, owner_deleting: bool, candidate: &Identity, fits: bool) -> Claim {
+pub fn claim(owner_uid: &str, is_owner_deleting: bool, candidate: &Identity, is_selected: bool) -> Claim {
     match candidate.controller() {
         Some(owner) if owner.uid != owner_uid && !bug!("owner_not_checked") => Claim::NotOurs,
-        Some(_) if fits => Claim::Ours,
-        Some(_) if owner_deleting || bug!("strays_are_kept") => Claim::Ours,
+        Some(_) if is_selected => Claim::Ours,
+        Some(_) if is_owner_deleting || bug!("strays_are_kept") => Claim::Ours,
         Some(_) => Claim::Release,
-        None if fits && !owner_deleting && !candidate.deleting => Claim::Adopt,
+        None if is_selected && !is_owner_deleting && !candidate.deleting => Claim::Adopt,
         None => Claim::NotOurs,
     }
 }
@@ -51,7 +51,7 @@ pub fn adopt(candidate: &Identity, owner: &OwnerReference) -> Action {
 
 /// The patch that releases the candidate.
 pub fn release(candidate: &Identity, owner_uid: &str) -> Action {
-    set_owners(candidate, candidate.owners.iter().filter(|o| o.uid != owner_uid).cloned().collect())
+    set_owners(candidate, candidate.owners.iter().filter(|owner| owner.uid != owner_uid).cloned().collect())
 }
 
 /// The UID and resourceVersion preconditions prevent adopting a recreated object, or one that another owner adopted

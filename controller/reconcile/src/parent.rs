@@ -43,9 +43,10 @@ impl Workload {
     /// `fit` returns for its labels.
     pub fn affected_keys(&self, view: &View, change: &Change, fit: impl Fn(&Labels) -> Vec<Key>) -> Vec<Key> {
         let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
-        let ours = owners.filter(|o| o.controller && o.kind == self.kind);
-        let mut keys: Vec<_> = ours.map(|o| Key::new(&change.key.namespace, &o.name)).collect();
-        let is_orphan = change.after.as_ref().is_some_and(|i| !i.owners.iter().any(|o| o.controller));
+        let controllers = owners.filter(|owner| owner.controller && owner.kind == self.kind);
+        let mut keys: Vec<_> = controllers.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
+        let is_orphan =
+            change.after.as_ref().is_some_and(|identity| !identity.owners.iter().any(|owner| owner.controller));
         if is_orphan
             && change.resource.plural == "pods"
             && let Some(pod) = view.pods.get(&change.key)
@@ -117,20 +118,20 @@ impl<'a> Parent<'a> {
     /// Returns the matching pods that it controls or adopts now, and releases those that no longer match.
     pub fn claim(self, view: &View, fits: impl Fn(&Pod) -> bool, plan: &mut Plan) -> Vec<Arc<Pod>> {
         let controlled = view.pods_of(self.uid()).filter(|(pod, _)| pod.namespace == self.namespace());
-        let mut ours = Vec::new();
+        let mut claimed = Vec::new();
         for (_, pod) in controlled.chain(view.orphans(self.namespace())) {
             match claim(self.uid(), self.is_deleting(), &pod.identity, fits(pod)) {
-                Claim::Ours => ours.push(pod.clone()),
+                Claim::Ours => claimed.push(pod.clone()),
                 // A terminated pod is useless, but it may block another pod with the same name.
                 Claim::Adopt if !pod.is_finished() || runs_once(self.workload.kind) => {
                     plan.push(owned::adopt(&pod.identity, &self.reference()));
-                    ours.push(pod.clone());
+                    claimed.push(pod.clone());
                 }
                 Claim::Release => plan.push(owned::release(&pod.identity, self.uid())),
                 _ => {}
             }
         }
-        ours
+        claimed
     }
 
     /// Builds a pod from a template, with a generated name.

@@ -26,8 +26,8 @@ pub fn is_active(pod: &Pod) -> bool {
 
 /// Whether the pod's node has probably failed. The failure detector is ahead of the pod's condition, and the condition
 /// lasts until the node has reported the pod again.
-pub fn is_suspected(c: &Context<'_>, pod: &Pod) -> bool {
-    pod.is_suspected || pod.node.as_deref().is_some_and(|node| c.liveness.lost_since(node).is_some())
+pub fn is_suspected(context: &Context<'_>, pod: &Pod) -> bool {
+    pod.is_suspected || pod.node.as_deref().is_some_and(|node| context.liveness.lost_since(node).is_some())
 }
 
 /// Counts a pod and its spares once, by keeping the one that is most likely to serve.
@@ -49,10 +49,10 @@ pub fn toleration<'a>(pod: &'a Pod, taint: &Taint) -> Option<&'a Toleration> {
 }
 
 /// An event about a pod.
-pub fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> EventNote {
+pub fn event(pod: &Pod, is_warning: bool, reason: &'static str, message: String) -> EventNote {
     let key = Key::clone(&pod.identity.key);
     let uid = pod.identity.uid.clone();
-    EventNote { resource: resource(), kind: "Pod".into(), key, uid, warning, reason, message }
+    EventNote { resource: resource(), kind: "Pod".into(), key, uid, warning: is_warning, reason, message }
 }
 
 /// The time at which the pod became Ready.
@@ -67,10 +67,10 @@ pub fn unready_reason(pod: &Pod) -> Option<&str> {
 }
 
 /// Ok if the pod has been ready for `min_seconds` and every node routes to it. Otherwise, when to check again.
-pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
+pub fn availability(context: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
     let since = ready_since(pod).ok_or(None)?;
     let at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
-    if min_seconds > 0 && at > c.now && !crate::clock::is_from_future(since, c.now) {
+    if min_seconds > 0 && at > context.now && !crate::clock::is_from_future(since, context.now) {
         return Err(Some(at));
     }
 
@@ -84,18 +84,20 @@ pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), 
             && (created, version.and_then(revision)) < (Some(since), revision(&pod.identity.resource_version))
     };
 
-    let is_awaited = c.now.duration_since(since).abs() < ENDPOINT_ACK_TIMEOUT
-        && c.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
-        && !(c.reached)(&pod.identity.uid);
-    if is_awaited { Err(Some(after(c.now, ENDPOINT_ACK_POLL))) } else { Ok(()) }
+    let is_awaited = context.now.duration_since(since).abs() < ENDPOINT_ACK_TIMEOUT
+        && context.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
+        && !(context.reached)(&pod.identity.uid);
+    if is_awaited { Err(Some(after(context.now, ENDPOINT_ACK_POLL))) } else { Ok(()) }
 }
 
 /// Whether the Service selects pods with these labels.
 pub fn selects(service: &Service, labels: Option<&Labels>) -> bool {
-    let Some(selector) = service.spec.as_ref().and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty()) else {
+    let Some(selector) =
+        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty())
+    else {
         return false;
     };
-    selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
+    selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
 }
 
 /// Sets the `DisruptionTarget` condition, which Job pod failure policies match on.
@@ -117,14 +119,14 @@ pub fn mark_disrupted(pod: &Pod, now: Timestamp, reason: &str, message: &str) ->
 
 /// Clears the `DisruptionTarget` condition.
 pub fn clear_disrupted(pod: &Pod, now: Timestamp) -> Action {
-    let none = json!({
+    let no_pod = json!({
         "type": "DisruptionTarget",
         "status": "False",
         "reason": null,
         "message": null,
         "lastTransitionTime": time(now),
     });
-    Action::Conditions { object: pod.identity.clone(), conditions: vec![none] }
+    Action::Conditions { object: pod.identity.clone(), conditions: vec![no_pod] }
 }
 
 /// Marks a pod as Failed on behalf of a node that cannot, so that controllers waiting for it (such as a Job) can

@@ -40,13 +40,14 @@ impl Controller for Protection {
         claims.chain(view.persistent_volumes.iter().map(|(key, _)| key)).cloned().collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let (plural, finalizer) =
             if key.namespace.is_empty() { ("persistentvolumes", VOLUME) } else { ("persistentvolumeclaims", CLAIM) };
         let mut plan = Plan::default();
-        let Some(object) = c.view.identity_at(&Resource::new("", "v1", plural), key) else { return plan };
+        let Some(object) = context.view.identity_at(&Resource::new("", "v1", plural), key) else { return plan };
         let is_protected = object.finalizers.iter().any(|name| name == finalizer);
-        let is_used = || if key.namespace.is_empty() { is_bound(c.view, key) } else { has_pod(c.view, object) };
+        let is_used =
+            || if key.namespace.is_empty() { is_bound(context.view, key) } else { has_pod(context.view, object) };
 
         if object.deleting && is_protected && !is_used() {
             plan.push(release(object, finalizer));
@@ -69,8 +70,8 @@ fn is_bound(view: &View, volume: &Key) -> bool {
 
 /// Unscheduled pods do not count, because no pod starts with a terminating PVC.
 fn has_pod(view: &View, claim: &Identity) -> bool {
-    let counts = |pod: &Pod| pod.node.is_some() && !skiff_types::bug!("claims_in_use_go");
-    view.pods_with_claim(&claim.key).any(|(_, pod)| counts(pod) && holds(pod, claim))
+    let is_counted = |pod: &Pod| pod.node.is_some() && !skiff_types::bug!("claims_in_use_go");
+    view.pods_with_claim(&claim.key).any(|(_, pod)| is_counted(pod) && holds(pod, claim))
 }
 
 /// A pod holds the PVC of an ephemeral volume only if it owns it, and only until it has shut down: in a foreground

@@ -31,8 +31,8 @@ impl Controller for Quota {
 
     /// Skips most changes in a busy namespace: events, and status updates of objects that are only counted.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let forgotten = change.gone && skiff_types::bug!("quota_not_given_back");
-        if change.key.namespace.is_empty() || view.resource_quotas.is_empty() || forgotten {
+        let is_forgotten = change.gone && skiff_types::bug!("quota_not_given_back");
+        if change.key.namespace.is_empty() || view.resource_quotas.is_empty() || is_forgotten {
             return Vec::new();
         }
 
@@ -49,21 +49,22 @@ impl Controller for Quota {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.resource_quotas.iter().map(|(k, _)| k.clone()).collect()
+        view.resource_quotas.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(stored_quota) = c.view.resource_quotas.get(key).filter(|q| q.metadata.deletion_timestamp.is_none())
+        let Some(stored_quota) =
+            context.view.resource_quotas.get(key).filter(|quota| quota.metadata.deletion_timestamp.is_none())
         else {
             return plan;
         };
 
         let mut object = value(&**stored_quota);
         let hard = object.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
-        let used = count(c.view, stored_quota, &object, c.now);
-        let pods = c.view.pods.namespace(&key.namespace);
-        plan.again_at = pods.filter_map(|(_, pod)| charged_until(pod)).filter(|at| *at > c.now).min();
+        let used = count(context.view, stored_quota, &object, context.now);
+        let pods = context.view.pods.namespace(&key.namespace);
+        plan.again_at = pods.filter_map(|(_, pod)| charged_until(pod)).filter(|at| *at > context.now).min();
 
         let zero = || Quantity::from_units(0, Format::Decimal);
         let names = hard.as_object().into_iter().flatten().map(|(name, _)| name.clone());
@@ -93,7 +94,7 @@ fn limits(hard: Option<&BTreeMap<String, Typed>>, kind: &ServedKind) -> bool {
 }
 
 /// The fields of an object that quota evaluation needs.
-fn counted(view: &View, identity: &Identity) -> Value {
+fn quota_fields(view: &View, identity: &Identity) -> Value {
     let known = match (&*identity.resource.group, &*identity.resource.plural) {
         // The spec and the phase are sufficient.
         ("", "pods") => {
@@ -142,14 +143,16 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
             // Pods of one template share their spec and usage, and there may be thousands of them.
             Some(pod) => &*templates
                 .entry((Arc::as_ptr(&pod.spec).addr(), &*pod.phase))
-                .or_insert_with(|| amounts(kind, &counted(view, identity))),
-            None => &amounts(kind, &counted(view, identity)),
+                .or_insert_with(|| amounts(kind, &quota_fields(view, identity))),
+            None => &amounts(kind, &quota_fields(view, identity)),
         };
 
         for (name, amount) in used {
             match sum.get_mut(name) {
                 Some(sum) => *sum = *sum + *amount,
-                None => drop(sum.insert(name.clone(), *amount)),
+                None => {
+                    sum.insert(name.clone(), *amount);
+                }
             }
         }
     }

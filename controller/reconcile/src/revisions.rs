@@ -26,7 +26,7 @@ pub struct Revision {
 /// All revisions of one parent, the newest last.
 pub struct Revisions<'a> {
     parent: Parent<'a>,
-    all: Vec<Revision>,
+    revisions: Vec<Revision>,
 }
 
 fn resource() -> Resource {
@@ -48,18 +48,19 @@ impl Revision {
 impl<'a> Revisions<'a> {
     /// Reads the parent's revisions. A parent with none adopts the orphans of an earlier object with its name.
     pub fn read(view: &View, parent: Parent<'a>, selector: &LabelSelector, plan: &mut Plan) -> Revisions<'a> {
-        let ours = |key: &Key| {
+        let read_revision = |key: &Key| {
             let revision = view.controller_revisions.get(key)?.read();
             let mut template = json!(revision.data?.0.pointer("/spec/template")?);
             template.as_object_mut()?.shift_remove("$patch");
             Some(Revision { name: key.name.clone(), number: revision.revision, template })
         };
 
-        let controlled =
-            view.dependents(parent.uid()).filter(|i| i.controller().is_some_and(|o| o.uid == parent.uid()));
-        let mut all: Vec<_> = controlled.filter_map(|identity| ours(&identity.key)).collect();
+        let controlled = view
+            .dependents(parent.uid())
+            .filter(|identity| identity.controller().is_some_and(|owner| owner.uid == parent.uid()));
+        let mut revisions: Vec<_> = controlled.filter_map(|identity| read_revision(&identity.key)).collect();
 
-        if all.is_empty() && !parent.is_deleting() {
+        if revisions.is_empty() && !parent.is_deleting() {
             let prefix = format!("{}-", parent.name());
             let orphans = view.controller_revisions.namespace(parent.namespace()).filter(|(key, revision)| {
                 let is_free = revision.identity.controller().is_none() && !revision.identity.deleting;
@@ -67,16 +68,16 @@ impl<'a> Revisions<'a> {
             });
             for (key, revision) in orphans {
                 plan.push(owned::adopt(&revision.identity, &parent.reference()));
-                all.extend(ours(key));
+                revisions.extend(read_revision(key));
             }
         }
 
-        all.sort_by(|a, b| (a.number, &a.name).cmp(&(b.number, &b.name)));
-        Revisions { parent, all }
+        revisions.sort_by(|a, b| (a.number, &a.name).cmp(&(b.number, &b.name)));
+        Revisions { parent, revisions }
     }
 
     pub fn named(&self, name: &str) -> Option<&Revision> {
-        self.all.iter().find(|revision| revision.name == name)
+        self.revisions.iter().find(|revision| revision.name == name)
     }
 
     /// Returns the revision of the current template, creating it or making it the newest. `label` is the label key for
@@ -89,31 +90,32 @@ impl<'a> Revisions<'a> {
         plan: &mut Plan,
     ) -> Revision {
         let written = value(template);
-        let newest = self.all.last().map_or(0, |revision| revision.number);
-        if let Some(index) = self.all.iter().rposition(|revision| revision.template == written) {
-            let mut known = self.all.remove(index);
-            if index < self.all.len() {
+        let newest = self.revisions.last().map_or(0, |revision| revision.number);
+        if let Some(index) = self.revisions.iter().rposition(|revision| revision.template == written) {
+            let mut known = self.revisions.remove(index);
+            if index < self.revisions.len() {
                 known.number = newest.saturating_add(1);
                 let patch = json!({"revision": known.number});
                 let key = Key::new(self.parent.namespace(), &known.name);
                 plan.push(Action::Patch { resource: resource(), key, subresource: None, patch });
             }
-            self.all.push(known.clone());
+            self.revisions.push(known.clone());
             return known;
         }
 
         let name = |hash: &str| format!("{}-{hash}", self.parent.name());
         let is_free =
             |hash: &String| view.controller_revisions.get(&Key::new(self.parent.namespace(), name(hash))).is_none();
-        let hash = (0..=i32::MAX).map(|n| template_hash(template, n)).find(is_free).unwrap_or_default();
+        let hash =
+            (0..=i32::MAX).map(|collisions| template_hash(template, collisions)).find(is_free).unwrap_or_default();
         let new = Revision { name: name(&hash), number: newest.saturating_add(1), template: written };
         plan.push(Action::Create { resource: resource(), object: self.object(&new, template, label), announce: None });
-        self.all.push(new.clone());
+        self.revisions.push(new.clone());
         new
     }
 
     fn object(&self, new: &Revision, template: &PodTemplateSpec, label: &str) -> Value {
-        let mut labels = template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
+        let mut labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
         labels.insert(label.into(), new.hash().into());
         let mut annotations = self.parent.meta.annotations.clone().unwrap_or_default();
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
@@ -143,7 +145,7 @@ impl<'a> Revisions<'a> {
 
     /// Deletes unused revisions beyond `keep`, oldest first.
     pub fn prune(&self, view: &View, in_use: &BTreeSet<&str>, keep: Option<i32>, plan: &mut Plan) {
-        let unused: Vec<_> = self.all.iter().filter(|revision| !in_use.contains(&*revision.name)).collect();
+        let unused: Vec<_> = self.revisions.iter().filter(|revision| !in_use.contains(&*revision.name)).collect();
         let excess = unused.len().saturating_sub(keep.unwrap_or(10).max(0) as usize);
         for revision in unused.into_iter().take(excess) {
             let key = Key::new(self.parent.namespace(), &revision.name);
@@ -167,5 +169,5 @@ pub fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let mut hasher = Sha256::new();
     hasher.update(value(template).to_string());
     hasher.update(collisions.to_be_bytes());
-    hasher.finalize().iter().take(10).map(|b| SAFE[*b as usize % SAFE.len()] as char).collect()
+    hasher.finalize().iter().take(10).map(|byte| SAFE[*byte as usize % SAFE.len()] as char).collect()
 }

@@ -18,23 +18,24 @@ impl Controller for Roles {
     }
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        if change.resource.plural == "clusterroles" { aggregated(view) } else { Vec::new() }
+        if change.resource.plural == "clusterroles" { aggregated_roles(view) } else { Vec::new() }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        aggregated(view)
+        aggregated_roles(view)
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(role) = c.view.cluster_roles.get(key) else { return plan };
-        let Some(selectors) = role.aggregation_rule.as_ref().and_then(|a| a.cluster_role_selectors.as_ref()) else {
+        let Some(role) = context.view.cluster_roles.get(key) else { return plan };
+        let Some(selectors) = role.aggregation_rule.as_ref().and_then(|rule| rule.cluster_role_selectors.as_ref())
+        else {
             return plan;
         };
 
         let mut rules = Vec::new();
         for role_selector in selectors.iter().map(selector) {
-            for (other, part) in c.view.cluster_roles.iter() {
+            for (other, part) in context.view.cluster_roles.iter() {
                 if other == key || !matches(&role_selector, part.metadata.labels.as_ref()) {
                     continue;
                 }
@@ -58,8 +59,8 @@ impl Controller for Roles {
     }
 }
 
-fn aggregated(view: &View) -> Vec<Key> {
-    view.cluster_roles.iter().filter(|(_, r)| r.aggregation_rule.is_some()).map(|(k, _)| k.clone()).collect()
+fn aggregated_roles(view: &View) -> Vec<Key> {
+    view.cluster_roles.iter().filter(|(_, role)| role.aggregation_rule.is_some()).map(|(key, _)| key.clone()).collect()
 }
 
 #[cfg(test)]

@@ -31,18 +31,21 @@ impl Controller for Tokens {
 
     fn all(&self, view: &View) -> Vec<Key> {
         let secrets = view.secrets.namespace(NAMESPACE);
-        secrets.filter(|(_, s)| matches!(s.purpose, Purpose::Join { .. })).map(|(k, _)| k.clone()).collect()
+        secrets
+            .filter(|(_, secret)| matches!(secret.purpose, Purpose::Join { .. }))
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(secret) = c.view.secrets.get(key) else { return plan };
+        let Some(secret) = context.view.secrets.get(key) else { return plan };
         // A token without an expiry stays. One with an invalid expiry is unusable, but is left for an operator to
         // inspect.
         let Purpose::Join { expires: Some(end) } = secret.purpose else { return plan };
 
         let delete_at = after(end, RETENTION);
-        if c.now < delete_at {
+        if context.now < delete_at {
             plan.requeue_at(delete_at);
             return plan;
         }

@@ -24,8 +24,8 @@ fn rules(spec: &HorizontalPodAutoscalerSpec, direction: Direction) -> Option<&HP
 
 /// The stabilization window in seconds. The default is 0 for scaling up and 300 for scaling down.
 pub fn window(spec: &HorizontalPodAutoscalerSpec, direction: Direction) -> i32 {
-    let given = rules(spec, direction).and_then(|rules| rules.stabilization_window_seconds);
-    given.unwrap_or(if direction == Direction::Up { 0 } else { 300 })
+    let configured = rules(spec, direction).and_then(|rules| rules.stabilization_window_seconds);
+    configured.unwrap_or(if direction == Direction::Up { 0 } else { 300 })
 }
 
 /// The scaling policies. The default allows 100% per period, and at least four pods when scaling up.
@@ -44,6 +44,6 @@ pub fn select(spec: &HorizontalPodAutoscalerSpec, direction: Direction) -> &str 
 
 /// The tolerated deviation, as a fraction of the target.
 pub fn tolerance(spec: &HorizontalPodAutoscalerSpec, direction: Direction) -> f64 {
-    let given = rules(spec, direction).and_then(|rules| Quantity::parse(&rules.tolerance.as_ref()?.0).ok());
-    given.map_or(TOLERANCE, |given| given.milli_value() as f64 / 1000.0)
+    let configured = rules(spec, direction).and_then(|rules| Quantity::parse(&rules.tolerance.as_ref()?.0).ok());
+    configured.map_or(TOLERANCE, |tolerance| tolerance.milli_value() as f64 / 1000.0)
 }

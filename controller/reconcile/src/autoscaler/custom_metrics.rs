@@ -34,17 +34,17 @@ impl Measure<'_> {
     /// # Errors
     /// The metric is unavailable or its type is unknown.
     pub fn custom_metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
-        let (reason, what) = failure_reason(metric);
-        let unknown = |why: String| MetricError { reason, what: what.clone(), why };
+        let (reason, description) = failure_reason(metric);
+        let unknown = |cause: String| MetricError { reason, description: description.clone(), cause };
         let Some(about) = queries::about(metric, &self.target.selector) else {
             return Err(unknown(format!("unknown metric type {:?}", metric.type_)));
         };
 
         let query = HpaQuery { namespace: self.target.namespace().to_owned(), target: about };
-        let samples = match self.c.usage.query_result(&query) {
+        let samples = match self.context.usage.query_result(&query) {
             Some(Ok(QueryResponse::Metrics(samples))) if !samples.is_empty() => samples,
             Some(Ok(_)) => return Err(unknown("no metrics returned from the metrics API".into())),
-            Some(Err(why)) => return Err(unknown(why.to_owned())),
+            Some(Err(cause)) => return Err(unknown(cause.to_owned())),
             None => return Err(unknown("the metric has not been fetched yet".into())),
         };
 
@@ -81,7 +81,7 @@ impl Measure<'_> {
         goal: &MetricTarget,
         samples: &[MetricValue],
     ) -> Result<MetricResult, String> {
-        let each = milli(goal.average_value.as_ref().ok_or("the target has no averageValue")?);
+        let target_per_pod = milli(goal.average_value.as_ref().ok_or("the target has no averageValue")?);
         let groups = self.groups(|pod| {
             let sample = samples.iter().find(|sample| sample.name == pod.identity.key.name)?;
             Some((sample.milli as f64, true))
@@ -90,7 +90,7 @@ impl Measure<'_> {
             return Err("did not receive metrics for targeted pods (pods might be unready)".into());
         }
 
-        let (replicas, average) = self.by_average(&groups, each);
+        let (replicas, average) = self.by_average(&groups, target_per_pod);
         let current = MetricValueStatus { average_value: Some(amount(average)), ..Default::default() };
         let pods = Some(PodsMetricStatus { current, metric: metric.clone() });
         let status = MetricStatus { type_: "Pods".into(), pods, ..Default::default() };
@@ -112,11 +112,14 @@ impl Measure<'_> {
                 };
                 Ok((replicas, MetricValueStatus { value: Some(amount(value)), ..Default::default() }))
             }
-            (None, Some(each)) => {
-                let each = milli(each);
+            (None, Some(target_per_pod)) => {
+                let target_per_pod = milli(target_per_pod);
                 let shared = value / f64::from(pods.max(1));
-                let replicas =
-                    if pods > 0 && self.is_within_tolerance(shared / each) { pods } else { ceil(value / each) };
+                let replicas = if pods > 0 && self.is_within_tolerance(shared / target_per_pod) {
+                    pods
+                } else {
+                    ceil(value / target_per_pod)
+                };
                 Ok((replicas, MetricValueStatus { average_value: Some(amount(shared)), ..Default::default() }))
             }
             (None, None) => Err("the target has neither value nor averageValue".into()),

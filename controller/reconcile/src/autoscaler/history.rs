@@ -32,14 +32,14 @@ impl ScaleHistory {
         (*self != ScaleHistory::default()).then(|| skiff_json::to_string(self).unwrap_or_default())
     }
 
-    pub fn scaled(&mut self, now: Timestamp, by: i32) {
-        self.scaled.push((now.as_second(), by));
+    pub fn scaled(&mut self, now: Timestamp, delta: i32) {
+        self.scaled.push((now.as_second(), delta));
     }
 
     /// The net replica change in the last `seconds`.
     pub fn change_within(&self, seconds: i32, now: Timestamp) -> i32 {
         let since = now.as_second() - i64::from(seconds);
-        self.scaled.iter().filter(|(at, _)| *at > since).fold(0, |sum: i32, (_, by)| sum.saturating_add(*by))
+        self.scaled.iter().filter(|(at, _)| *at > since).fold(0, |sum: i32, (_, delta)| sum.saturating_add(*delta))
     }
 
     /// Drops entries that can no longer affect a decision. `replicas` is the desired count.
@@ -56,16 +56,20 @@ impl ScaleHistory {
         self.scaled.retain(|(at, _)| !is_from_future(*at));
         self.recommended.retain(|(at, _)| !is_from_future(*at));
 
-        let all = std::mem::take(&mut self.recommended);
+        let recommendations = std::mem::take(&mut self.recommended);
         // An entry is redundant if later entries bound it from above and below.
-        let is_redundant = |n: usize| {
-            let later = || all[n + 1..].iter().map(|(_, r)| *r);
-            later().any(|r| r >= all[n].1) && later().any(|r| r <= all[n].1)
+        let is_redundant = |index: usize| {
+            let later = || recommendations[index + 1..].iter().map(|(_, count)| *count);
+            later().any(|count| count >= recommendations[index].1)
+                && later().any(|count| count <= recommendations[index].1)
         };
-        self.recommended = (0..all.len()).filter(|n| !is_redundant(*n)).map(|n| all[n]).collect();
+        self.recommended = (0..recommendations.len())
+            .filter(|index| !is_redundant(*index))
+            .map(|index| recommendations[index])
+            .collect();
 
-        let allowed = |r: i32| r.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
-        if self.recommended.iter().all(|(_, r)| allowed(*r) == replicas) {
+        let allowed = |count: i32| count.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
+        if self.recommended.iter().all(|(_, count)| allowed(*count) == replicas) {
             self.recommended.clear();
         }
     }

@@ -36,12 +36,12 @@ pub struct MetricResult {
 pub struct MetricError {
     pub reason: &'static str,
     /// A description of the metric.
-    pub what: String,
-    pub why: String,
+    pub description: String,
+    pub cause: String,
 }
 
 pub struct Measure<'a> {
-    pub c: &'a Context<'a>,
+    pub context: &'a Context<'a>,
     pub target: &'a Target,
     /// The tolerance for scaling down and for scaling up.
     pub tolerance: [f64; 2],
@@ -62,8 +62,8 @@ pub struct PodGroups {
     missing: Vec<usize>,
 }
 
-fn average(of: &BTreeMap<usize, f64>) -> f64 {
-    of.values().sum::<f64>() / of.len().max(1) as f64
+fn average(values: &BTreeMap<usize, f64>) -> f64 {
+    values.values().sum::<f64>() / values.len().max(1) as f64
 }
 
 impl ResourceRef<'_> {
@@ -92,10 +92,10 @@ impl ResourceRef<'_> {
 
     fn requested(self, pod: &Pod) -> Result<f64, String> {
         let is_sidecar = |candidate: &&Container| candidate.restart_policy.as_deref() == Some("Always");
-        let all = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(is_sidecar));
+        let containers = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(is_sidecar));
 
         let mut sum = 0.0;
-        for container in all.filter(|candidate| self.container.is_none_or(|wanted| wanted == candidate.name)) {
+        for container in containers.filter(|candidate| self.container.is_none_or(|wanted| wanted == candidate.name)) {
             let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
             let amount = requests.and_then(|requests| Quantity::parse(&requests.get(self.resource)?.0).ok());
             let pod = &pod.identity.key.name;
@@ -124,16 +124,16 @@ impl Measure<'_> {
     fn resource(&self, part: ResourceRef<'_>, goal: &MetricTarget) -> Result<MetricResult, MetricError> {
         let resource = part.resource;
         let kind = if part.container.is_some() { "container resource" } else { "resource" };
-        let unknown = |why: String| MetricError {
+        let unknown = |cause: String| MetricError {
             reason: if part.container.is_some() {
                 "FailedGetContainerResourceMetric"
             } else {
                 "FailedGetResourceMetric"
             },
-            what: format!("{resource} {kind} metric value"),
-            why: match goal.average_utilization {
-                Some(_) => format!("failed to get {resource} utilization: {why}"),
-                None => format!("failed to get {resource} usage: {why}"),
+            description: format!("{resource} {kind} metric value"),
+            cause: match goal.average_utilization {
+                Some(_) => format!("failed to get {resource} utilization: {cause}"),
+                None => format!("failed to get {resource} usage: {cause}"),
             },
         };
 
@@ -164,18 +164,19 @@ impl Measure<'_> {
                 let replicas = self.replicas(&groups, |used| share(used).trunc() / percent, full);
                 (replicas, format!("{resource} {kind} utilization (percentage of request)"))
             }
-            (None, Some(each)) => {
-                let each = Quantity::parse(&each.0).map_or(1.0, |each| each.milli_value() as f64).max(1.0);
-                (self.by_average(&groups, each).0, format!("{resource} {kind}"))
+            (None, Some(quantity)) => {
+                let target_per_pod =
+                    Quantity::parse(&quantity.0).map_or(1.0, |quantity| quantity.milli_value() as f64).max(1.0);
+                (self.by_average(&groups, target_per_pod).0, format!("{resource} {kind}"))
             }
             (None, None) => return Err(unknown("the target has neither averageUtilization nor averageValue".into())),
         };
         Ok(MetricResult { replicas, name, status: part.status(current) })
     }
 
-    /// The desired replica count for a per-pod target of `each`, and the current average.
-    pub fn by_average(&self, groups: &PodGroups, each: f64) -> (i32, f64) {
-        (self.replicas(groups, |used| average(used) / each, |_| each), average(&groups.ready))
+    /// The desired replica count for `target_per_pod`, and the current average.
+    pub fn by_average(&self, groups: &PodGroups, target_per_pod: f64) -> (i32, f64) {
+        (self.replicas(groups, |used| average(used) / target_per_pod, |_| target_per_pod), average(&groups.ready))
     }
 
     /// `measured` returns a pod's value and whether it is representative, or None if it is missing.
@@ -189,25 +190,27 @@ impl Measure<'_> {
                 _ if &*pod.phase == "Pending" => groups.unready.push(at),
                 None => groups.missing.push(at),
                 Some((_, false)) => groups.unready.push(at),
-                Some((used, true)) => drop(groups.ready.insert(at, used)),
+                Some((used, true)) => {
+                    groups.ready.insert(at, used);
+                }
             }
         }
         groups
     }
 
     fn by_use(&self, part: ResourceRef<'_>) -> Result<PodGroups, String> {
-        let mut measured = false;
+        let mut is_measured = false;
         let groups = self.groups(|pod| {
-            let (node, report) = self.c.usage.pod(&pod.identity.key, &pod.identity.uid, self.c.now)?;
+            let (node, report) = self.context.usage.pod(&pod.identity.key, &pod.identity.uid, self.context.now)?;
             let used = part.used(report)?;
-            measured = true;
+            is_measured = true;
             Some((used, part.resource != "cpu" || self.is_cpu_representative(pod, node)))
         });
 
-        if !measured {
-            let what = part.resource;
+        if !is_measured {
+            let resource = part.resource;
             return Err(format!(
-                "unable to get metrics for resource {what}: no metrics returned from resource metrics API"
+                "unable to get metrics for resource {resource}: no metrics returned from resource metrics API"
             ));
         }
         if groups.ready.is_empty() {
@@ -220,7 +223,7 @@ impl Measure<'_> {
     fn is_cpu_representative(&self, pod: &Pod, report: &NodeReport) -> bool {
         let (Some(ready), Some(created)) = (&pod.ready, pod.created) else { return false };
         let since = ready.since.unwrap_or(created);
-        if self.c.now < after(created, CPU_INITIALIZATION_PERIOD) {
+        if self.context.now < after(created, CPU_INITIALIZATION_PERIOD) {
             return ready.holds && report.at >= after(since, report.window);
         }
         ready.holds || since > after(created, INITIAL_READINESS_DELAY)
@@ -241,8 +244,8 @@ impl Measure<'_> {
         let current = self.target.replicas;
         let ceil = |load: f64, pods: usize| (load * pods as f64).ceil().min(f64::from(i32::MAX)) as i32;
         let measured_load = load(&groups.ready);
-        let with_unready = !groups.unready.is_empty() && measured_load > 1.0;
-        if !with_unready && groups.missing.is_empty() {
+        let includes_unready = !groups.unready.is_empty() && measured_load > 1.0;
+        if !includes_unready && groups.missing.is_empty() {
             return if self.is_within_tolerance(measured_load) {
                 current
             } else {
@@ -250,17 +253,17 @@ impl Measure<'_> {
             };
         }
 
-        let mut all = groups.ready.clone();
+        let mut usages = groups.ready.clone();
         if measured_load < 1.0 {
-            all.extend(groups.missing.iter().map(|at| (*at, full(*at))));
+            usages.extend(groups.missing.iter().map(|at| (*at, full(*at))));
         } else if measured_load > 1.0 {
-            all.extend(groups.missing.iter().map(|at| (*at, 0.0)));
+            usages.extend(groups.missing.iter().map(|at| (*at, 0.0)));
         }
-        if with_unready {
-            all.extend(groups.unready.iter().map(|at| (*at, 0.0)));
+        if includes_unready {
+            usages.extend(groups.unready.iter().map(|at| (*at, 0.0)));
         }
 
-        let adjusted_load = load(&all);
+        let adjusted_load = load(&usages);
         if self.is_within_tolerance(adjusted_load)
             || measured_load < 1.0 && adjusted_load > 1.0
             || measured_load > 1.0 && adjusted_load < 1.0
@@ -268,7 +271,7 @@ impl Measure<'_> {
             return current;
         }
 
-        let wanted = ceil(adjusted_load, all.len());
+        let wanted = ceil(adjusted_load, usages.len());
         // Missing metrics must not reverse the direction.
         if adjusted_load < 1.0 && wanted > current || adjusted_load > 1.0 && wanted < current {
             current

@@ -62,9 +62,9 @@ impl Controller for Autoscalers {
         view.autoscalers.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(autoscaler) = c.view.autoscalers.get(key) else { return plan };
+        let Some(autoscaler) = context.view.autoscalers.get(key) else { return plan };
         if autoscaler.metadata.deletion_timestamp.is_some() {
             return plan;
         }
@@ -72,20 +72,20 @@ impl Controller for Autoscalers {
         // Metrics from before the last scaling do not reflect its effect. The scale time has one-second resolution.
         let scaled = autoscaler.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
         let since = scaled.map(|time| after(time.0, SignedDuration::from_secs(1)));
-        let mut needed = queries::of(c.view, c.usage, &key.namespace, autoscaler).into_iter();
-        if needed.any(|question| !c.usage.has_query_result(&question, since)) {
-            plan.requeue_at(after(c.now, QUERY_POLL));
+        let mut needed = queries::of(context.view, context.usage, &key.namespace, autoscaler).into_iter();
+        if needed.any(|question| !context.usage.has_query_result(&question, since)) {
+            plan.requeue_at(after(context.now, QUERY_POLL));
             return plan;
         }
 
-        let mut report = Report::new(autoscaler, c.now);
-        match Target::find(c.view, c.usage, &key.namespace, &autoscaler.spec.scale_target_ref) {
-            Ok(target) => scale(c, autoscaler, &target, &mut report, &mut plan),
+        let mut report = Report::new(autoscaler, context.now);
+        match Target::find(context.view, context.usage, &key.namespace, &autoscaler.spec.scale_target_ref) {
+            Ok(target) => scale(context, autoscaler, &target, &mut report, &mut plan),
             Err(cause) => report.no_target(&cause),
         }
 
         plan.actions.extend(report.into_actions());
-        plan.requeue_at(after(c.now, SYNC_PERIOD));
+        plan.requeue_at(after(context.now, SYNC_PERIOD));
         plan
     }
 
@@ -94,9 +94,9 @@ impl Controller for Autoscalers {
     }
 
     /// The target cannot be scaled.
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
-        let Some(autoscaler) = c.view.autoscalers.get(key) else { return Vec::new() };
-        let mut report = Report::new(autoscaler, c.now);
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(autoscaler) = context.view.autoscalers.get(key) else { return Vec::new() };
+        let mut report = Report::new(autoscaler, context.now);
         report.cannot_resize(cause);
         report.into_actions()
     }
@@ -104,7 +104,7 @@ impl Controller for Autoscalers {
 
 /// Computes the desired replica count and scales the target.
 fn scale(
-    c: &Context<'_>,
+    context: &Context<'_>,
     autoscaler: &HorizontalPodAutoscaler,
     target: &Target,
     report: &mut Report<'_>,
@@ -126,8 +126,8 @@ fn scale(
     } else if current < least {
         Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()))
     } else {
-        replicas_from_metrics(c, autoscaler, target, report).map(|(proposed, metric)| {
-            let stabilizer = Stabilizer { spec, now: c.now, current, least, most };
+        replicas_from_metrics(context, autoscaler, target, report).map(|(proposed, metric)| {
+            let stabilizer = Stabilizer { spec, now: context.now, current, least, most };
             let Recommendation { steady, wanted, limit } = stabilizer.settle(proposed, &mut history);
             report.set_stabilized(proposed, steady, current);
             report.set_limited(limit);
@@ -139,36 +139,36 @@ fn scale(
 
     if let Some((wanted, cause)) = wanted {
         if wanted != current {
-            history.scaled(c.now, wanted - current);
+            history.scaled(context.now, wanted - current);
             plan.push(target.resize(wanted));
             report.resized(wanted, &cause);
         }
         report.set_desired(wanted);
     }
 
-    history.prune(spec, c.now, report.desired());
+    history.prune(spec, context.now, report.desired());
     report.save_history(&history);
 }
 
 /// The highest replica count that any metric proposes, and that metric's name. None if it is unknown: incomplete
 /// metrics never scale down.
 fn replicas_from_metrics(
-    c: &Context<'_>,
+    context: &Context<'_>,
     autoscaler: &HorizontalPodAutoscaler,
     target: &Target,
     report: &mut Report<'_>,
 ) -> Option<(i32, String)> {
-    let own = autoscaler.metadata.name.as_deref().unwrap_or_default();
-    let all = target.scaled_by(c.view, c.usage, own);
-    if all.len() > 1 {
+    let own_name = autoscaler.metadata.name.as_deref().unwrap_or_default();
+    let autoscalers = target.scaled_by(context.view, context.usage, own_name);
+    if autoscalers.len() > 1 {
         // Several HPAs on the same pods would conflict.
-        report.set_ambiguous(&target.selector, &all);
+        report.set_ambiguous(&target.selector, &autoscalers);
         return None;
     }
 
     let specs: &[MetricSpec] = autoscaler.spec.metrics.as_deref().unwrap_or_default();
     let tolerance = [Direction::Down, Direction::Up].map(|direction| behavior::tolerance(&autoscaler.spec, direction));
-    let measure = Measure { c, target, tolerance };
+    let measure = Measure { context, target, tolerance };
     let found: Vec<_> = specs.iter().map(|metric| measure.metric(metric)).collect();
     let failed = found.iter().filter(|result| result.is_err()).count();
     let first = found.iter().find_map(|result| result.as_ref().err());

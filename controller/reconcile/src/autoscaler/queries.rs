@@ -18,31 +18,31 @@ fn series(metric: &MetricIdentifier) -> MetricSeries {
 
 /// The query for a metric, or None for resource metrics, which nodes report.
 pub fn about(metric: &MetricSpec, pods: &LabelSelector) -> Option<QueryTarget> {
-    if let Some(of) = &metric.pods {
-        return Some(QueryTarget::Pods { selector: pods.to_string(), series: series(&of.metric) });
+    if let Some(source) = &metric.pods {
+        return Some(QueryTarget::Pods { selector: pods.to_string(), series: series(&source.metric) });
     }
-    if let Some(of) = &metric.object {
-        let object = &of.described_object;
+    if let Some(source) = &metric.object {
+        let object = &source.described_object;
         let api_version = object.api_version.clone().unwrap_or_default();
         let reference = Reference { api_version, kind: object.kind.clone(), name: object.name.clone() };
-        return Some(QueryTarget::Object { of: reference, series: series(&of.metric) });
+        return Some(QueryTarget::Object { of: reference, series: series(&source.metric) });
     }
-    metric.external.as_ref().map(|of| QueryTarget::External { series: series(&of.metric) })
+    metric.external.as_ref().map(|source| QueryTarget::External { series: series(&source.metric) })
 }
 
 /// The queries of one HPA. The target's scale comes first, because it provides the pod selector.
 pub fn of(view: &View, usage: &ClusterUsage, namespace: &str, autoscaler: &HorizontalPodAutoscaler) -> Vec<HpaQuery> {
     let reference = &autoscaler.spec.scale_target_ref;
-    let mut all: Vec<_> = target::scale_query(namespace, reference).into_iter().collect();
+    let mut queries: Vec<_> = target::scale_query(namespace, reference).into_iter().collect();
     let metrics = autoscaler.spec.metrics.iter().flatten();
     if metrics.clone().all(|metric| metric.resource.is_some() || metric.container_resource.is_some()) {
-        return all;
+        return queries;
     }
     if let Ok(target) = Target::find(view, usage, namespace, reference) {
         let about = metrics.filter_map(|metric| about(metric, &target.selector));
-        all.extend(about.map(|about| HpaQuery { namespace: namespace.to_owned(), target: about }));
+        queries.extend(about.map(|about| HpaQuery { namespace: namespace.to_owned(), target: about }));
     }
-    all
+    queries
 }
 
 /// The queries of all HPAs.

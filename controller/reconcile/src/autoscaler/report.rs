@@ -32,9 +32,9 @@ impl<'a> Report<'a> {
     }
 
     /// Sets a condition. Returns true if it changed.
-    fn condition(&mut self, kind: &str, holds: bool, reason: &str, message: String) -> bool {
+    fn condition(&mut self, kind: &str, is_true: bool, reason: &str, message: String) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
-        let status = if holds { "True" } else { "False" };
+        let status = if is_true { "True" } else { "False" };
         let since = conditions.iter().find(|existing| existing.type_ == kind && existing.status == status);
         let updated = HorizontalPodAutoscalerCondition {
             type_: kind.into(),
@@ -59,7 +59,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    fn event(&mut self, warning: bool, reason: &'static str, message: String) {
+    fn event(&mut self, is_warning: bool, reason: &'static str, message: String) {
         let metadata = &self.before.metadata;
         let name = |text: &Option<String>| text.clone().unwrap_or_default();
         self.events.push(Action::Event(EventNote {
@@ -67,17 +67,17 @@ impl<'a> Report<'a> {
             kind: "HorizontalPodAutoscaler".into(),
             key: Key::new(name(&metadata.namespace), name(&metadata.name)),
             uid: name(&metadata.uid),
-            warning,
+            warning: is_warning,
             reason,
             message,
         }));
     }
 
-    pub fn no_target(&mut self, why: &str) {
-        let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+    pub fn no_target(&mut self, cause: &str) {
+        let message = format!("the HPA controller was unable to get the target's current scale: {cause}");
         let is_changed = self.condition("AbleToScale", false, "FailedGetScale", message);
         if is_changed {
-            self.event(true, "FailedGetScale", why.to_owned());
+            self.event(true, "FailedGetScale", cause.to_owned());
         }
     }
 
@@ -103,22 +103,24 @@ impl<'a> Report<'a> {
         self.condition("ScalingActive", true, "ValidMetricFound", message);
     }
 
-    pub fn cannot_measure(&mut self, first: &MetricError, failed: usize, of: usize) {
+    pub fn cannot_measure(&mut self, first: &MetricError, failed: usize, total: usize) {
         self.condition("AbleToScale", true, "SucceededGetScale", GOT_SCALE.into());
-        let MetricError { reason, what, why } = first;
-        let message = format!("the HPA was unable to compute the replica count: {why}");
+        let MetricError { reason, description, cause } = first;
+        let message = format!("the HPA was unable to compute the replica count: {cause}");
         let is_changed = self.condition("ScalingActive", false, reason, message);
         if is_changed {
-            self.event(true, reason, why.clone());
-            let all =
-                format!("invalid metrics ({failed} invalid out of {of}), first error is: failed to get {what}: {why}");
-            self.event(true, "FailedComputeMetricsReplicas", all);
+            self.event(true, reason, cause.clone());
+            let summary = format!(
+                "invalid metrics ({failed} invalid out of {total}), first error is: \
+                 failed to get {description}: {cause}"
+            );
+            self.event(true, "FailedComputeMetricsReplicas", summary);
         }
     }
 
     pub fn set_ambiguous(&mut self, selector: &LabelSelector, autoscalers: &[&str]) {
-        let all = autoscalers.join(", ");
-        let message = format!("pods by selector {selector} are controlled by multiple HPAs: {all}");
+        let names = autoscalers.join(", ");
+        let message = format!("pods by selector {selector} are controlled by multiple HPAs: {names}");
         let is_changed = self.condition("ScalingActive", false, "AmbiguousSelector", message.clone());
         if is_changed {
             self.event(true, "AmbiguousSelector", message);
@@ -159,18 +161,18 @@ impl<'a> Report<'a> {
         self.condition("ScalingLimited", limit.is_some(), reason, message.into());
     }
 
-    pub fn resized(&mut self, to: i32, why: &str) {
+    pub fn resized(&mut self, to: i32, cause: &str) {
         let message = format!("the HPA controller was able to update the target scale to {to}");
         self.condition("AbleToScale", true, "SucceededRescale", message);
         self.status.last_scale_time = Some(time(self.at));
-        self.event(false, "SuccessfulRescale", format!("New size: {to}; reason: {why}"));
+        self.event(false, "SuccessfulRescale", format!("New size: {to}; reason: {cause}"));
     }
 
-    pub fn cannot_resize(&mut self, why: &str) {
-        let message = format!("the HPA controller was unable to update the target scale: {why}");
+    pub fn cannot_resize(&mut self, cause: &str) {
+        let message = format!("the HPA controller was unable to update the target scale: {cause}");
         let is_changed = self.condition("AbleToScale", false, "FailedUpdateScale", message);
         if is_changed {
-            self.event(true, "FailedRescale", why.to_owned());
+            self.event(true, "FailedRescale", cause.to_owned());
         }
     }
 
@@ -186,8 +188,12 @@ impl<'a> Report<'a> {
         let annotations = self.now.metadata.annotations.get_or_insert_default();
         annotations.remove(SCALE_HISTORY.legacy_key);
         match history.text() {
-            Some(text) => drop(annotations.insert(SCALE_HISTORY.key.into(), text)),
-            None => drop(annotations.remove(SCALE_HISTORY.key)),
+            Some(text) => {
+                annotations.insert(SCALE_HISTORY.key.into(), text);
+            }
+            None => {
+                annotations.remove(SCALE_HISTORY.key);
+            }
         }
     }
 
@@ -195,10 +201,10 @@ impl<'a> Report<'a> {
     pub fn into_actions(self) -> Vec<Action> {
         let Report { before, mut now, status, events, .. } = self;
         now.status = Some(status);
-        let annotations = |of: &HorizontalPodAutoscaler| of.metadata.annotations.clone().unwrap_or_default();
-        let changed = now.status != before.status || annotations(&now) != annotations(before);
+        let annotations = |object: &HorizontalPodAutoscaler| object.metadata.annotations.clone().unwrap_or_default();
+        let has_changed = now.status != before.status || annotations(&now) != annotations(before);
         let write = || Action::Update { resource: resource(), object: value(&now), subresource: Some("status") };
-        changed.then(write).into_iter().chain(events).collect()
+        has_changed.then(write).into_iter().chain(events).collect()
     }
 }
 

@@ -80,13 +80,13 @@ impl Stabilizer<'_> {
         let limits = policies.iter().map(|policy| {
             let period_start =
                 f64::from(self.current.saturating_sub(history.change_within(policy.period_seconds, self.now)));
-            let by = match policy.type_.as_str() {
+            let step = match policy.type_.as_str() {
                 "Pods" => f64::from(policy.value),
                 _ => period_start * f64::from(policy.value) / 100.0,
             };
             match direction {
-                Direction::Up => (period_start + by).ceil() as i32,
-                Direction::Down => (period_start - by).trunc().max(0.0) as i32,
+                Direction::Up => (period_start + step).ceil() as i32,
+                Direction::Down => (period_start - step).trunc().max(0.0) as i32,
             }
         });
 

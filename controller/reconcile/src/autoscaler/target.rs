@@ -19,65 +19,69 @@ pub struct Target {
 }
 
 /// The query for the `scale` subresource of an object that the view does not hold in full.
-fn scale_of(namespace: &str, of: &CrossVersionObjectReference) -> HpaQuery {
-    let api_version = of.api_version.clone().unwrap_or_default();
-    let of = Reference { api_version, kind: of.kind.clone(), name: of.name.clone() };
-    HpaQuery { namespace: namespace.to_owned(), target: QueryTarget::Scale { of } }
+fn scale_of(namespace: &str, target: &CrossVersionObjectReference) -> HpaQuery {
+    let api_version = target.api_version.clone().unwrap_or_default();
+    let reference = Reference { api_version, kind: target.kind.clone(), name: target.name.clone() };
+    HpaQuery { namespace: namespace.to_owned(), target: QueryTarget::Scale { of: reference } }
 }
 
 /// The query for a target's scale. None for built-in kinds, which are read from the view.
-pub fn scale_query(namespace: &str, of: &CrossVersionObjectReference) -> Option<HpaQuery> {
-    let (group, _) = split_api_version(of.api_version.as_deref().unwrap_or_default());
+pub fn scale_query(namespace: &str, target: &CrossVersionObjectReference) -> Option<HpaQuery> {
+    let (group, _) = split_api_version(target.api_version.as_deref().unwrap_or_default());
     let is_known = matches!(
-        (group, of.kind.as_str()),
+        (group, target.kind.as_str()),
         ("apps", "Deployment" | "StatefulSet" | "ReplicaSet") | ("", "ReplicationController")
     );
-    (!is_known).then(|| scale_of(namespace, of))
+    (!is_known).then(|| scale_of(namespace, target))
 }
 
 /// A scalable object with its replica count and pod selector.
-type Scalable = (Arc<Identity>, i32, LabelSelector);
+struct Scalable {
+    identity: Arc<Identity>,
+    replicas: i32,
+    selector: LabelSelector,
+}
 
 /// Resolves an HPA's `scaleTargetRef`.
 fn locate(
     view: &View,
     usage: &ClusterUsage,
     namespace: &str,
-    of: &CrossVersionObjectReference,
+    reference: &CrossVersionObjectReference,
 ) -> Result<Scalable, String> {
-    let key = Key::new(namespace, &of.name);
-    let (group, _) = split_api_version(of.api_version.as_deref().unwrap_or_default());
+    let key = Key::new(namespace, &reference.name);
+    let (group, _) = split_api_version(reference.api_version.as_deref().unwrap_or_default());
     let selector = |typed: &Value| LabelSelector::from_json(typed).unwrap_or_else(|_| LabelSelector::nothing());
 
-    let (plural, found) = match (group, of.kind.as_str()) {
+    let (plural, found) = match (group, reference.kind.as_str()) {
         ("apps", "Deployment") => {
-            let spec = view.deployments.get(&key).and_then(|it| it.spec.as_ref());
+            let spec = view.deployments.get(&key).and_then(|deployment| deployment.spec.as_ref());
             ("deployments", spec.map(|spec| (spec.replicas.unwrap_or(1), owned::selector(&spec.selector))))
         }
         ("apps", "StatefulSet") => {
-            let spec = view.stateful_sets.get(&key).and_then(|it| it.spec.as_ref());
+            let spec = view.stateful_sets.get(&key).and_then(|set| set.spec.as_ref());
             ("statefulsets", spec.map(|spec| (spec.replicas.unwrap_or(1), owned::selector(&spec.selector))))
         }
         ("apps", "ReplicaSet") => {
-            ("replicasets", view.replica_sets.get(&key).map(|it| (it.replicas, it.selector.clone())))
+            ("replicasets", view.replica_sets.get(&key).map(|set| (set.replicas, set.selector.clone())))
         }
         ("", "ReplicationController") => {
-            let spec = view.replication_controllers.get(&key).and_then(|it| it.spec.as_ref());
+            let spec = view.replication_controllers.get(&key).and_then(|controller| controller.spec.as_ref());
             let labels = |spec: &k8s_openapi::api::core::v1::ReplicationControllerSpec| {
                 selector(&json!({"matchLabels": spec.selector}))
             };
             ("replicationcontrollers", spec.map(|spec| (spec.replicas.unwrap_or(1), labels(spec))))
         }
-        _ => return locate_custom(view, usage, namespace, of),
+        _ => return locate_custom(view, usage, namespace, reference),
     };
 
     let resource = Resource::new(group, "v1", plural);
     let identity = view.identity_at(&resource, &key).cloned();
     let Some(((replicas, selector), identity)) = found.zip(identity) else {
         let of_group = if group.is_empty() { String::new() } else { format!(".{group}") };
-        return Err(format!("{plural}/scale{of_group} {:?} not found", of.name));
+        return Err(format!("{plural}/scale{of_group} {:?} not found", reference.name));
     };
-    Ok((identity, replicas, selector))
+    Ok(Scalable { identity, replicas, selector })
 }
 
 /// Resolves a custom resource target from its `scale` query result.
@@ -85,25 +89,28 @@ fn locate_custom(
     view: &View,
     usage: &ClusterUsage,
     namespace: &str,
-    of: &CrossVersionObjectReference,
+    reference: &CrossVersionObjectReference,
 ) -> Result<Scalable, String> {
-    let what = || format!("{} {:?}", of.kind, of.name);
-    let Some(Ok(QueryResponse::Scale { replicas, selector, resource })) = usage.query_result(&scale_of(namespace, of))
+    let describe = || format!("{} {:?}", reference.kind, reference.name);
+    let Some(Ok(QueryResponse::Scale { replicas, selector, resource })) =
+        usage.query_result(&scale_of(namespace, reference))
     else {
-        let why =
-            usage.query_result(&scale_of(namespace, of)).and_then(Result::err).unwrap_or("it has no scale subresource");
-        return Err(format!("failed to get the scale of {}: {why}", what()));
+        let cause = usage
+            .query_result(&scale_of(namespace, reference))
+            .and_then(Result::err)
+            .unwrap_or("it has no scale subresource");
+        return Err(format!("failed to get the scale of {}: {cause}", describe()));
     };
 
-    let identity = view.identity_at(resource, &Key::new(namespace, &of.name)).cloned();
-    let identity = identity.ok_or_else(|| format!("{} not found", what()))?;
+    let identity = view.identity_at(resource, &Key::new(namespace, &reference.name)).cloned();
+    let identity = identity.ok_or_else(|| format!("{} not found", describe()))?;
 
     if selector.is_empty() {
-        return Err(format!("the HPA target's scale is missing a selector: {}", what()));
+        return Err(format!("the HPA target's scale is missing a selector: {}", describe()));
     }
     let selector =
-        LabelSelector::parse(selector).map_err(|error| format!("invalid selector in {}: {error}", what()))?;
-    Ok((identity, *replicas, selector))
+        LabelSelector::parse(selector).map_err(|error| format!("invalid selector in {}: {error}", describe()))?;
+    Ok(Scalable { identity, replicas: *replicas, selector })
 }
 
 impl Target {
@@ -113,26 +120,26 @@ impl Target {
         view: &View,
         usage: &ClusterUsage,
         namespace: &str,
-        of: &CrossVersionObjectReference,
+        reference: &CrossVersionObjectReference,
     ) -> Result<Target, String> {
-        let (identity, replicas, selector) = locate(view, usage, namespace, of)?;
+        let Scalable { identity, replicas, selector } = locate(view, usage, namespace, reference)?;
         let pods = view.pods.namespace(&identity.key.namespace).map(|(_, pod)| pod);
         let pods = pods::one_per_replica(pods.filter(|pod| owned::matches(&selector, Some(&pod.labels))).cloned());
         Ok(Target { identity, replicas, selector, pods })
     }
 
-    /// The HPAs that scale any of its pods, including `own`.
-    pub fn scaled_by<'v>(&self, view: &'v View, usage: &ClusterUsage, own: &str) -> Vec<&'v str> {
-        let is_here = |of: &CrossVersionObjectReference| {
-            locate(view, usage, self.namespace(), of).is_ok_and(|(other, _, selector)| {
-                other.uid == self.identity.uid
-                    || self.pods.iter().any(|pod| owned::matches(&selector, Some(&pod.labels)))
+    /// The HPAs that scale any of its pods, including `own_name`.
+    pub fn scaled_by<'v>(&self, view: &'v View, usage: &ClusterUsage, own_name: &str) -> Vec<&'v str> {
+        let overlaps = |reference: &CrossVersionObjectReference| {
+            locate(view, usage, self.namespace(), reference).is_ok_and(|other| {
+                other.identity.uid == self.identity.uid
+                    || self.pods.iter().any(|pod| owned::matches(&other.selector, Some(&pod.labels)))
             })
         };
-        let all = view.autoscalers.iter().filter(|(key, _)| key.namespace == self.namespace());
-        let living = all.filter(|(_, other)| other.metadata.deletion_timestamp.is_none());
-        let here = living.filter(|(key, other)| key.name == own || is_here(&other.spec.scale_target_ref));
-        here.map(|(key, _)| key.name.as_str()).collect()
+        let autoscalers = view.autoscalers.iter().filter(|(key, _)| key.namespace == self.namespace());
+        let living = autoscalers.filter(|(_, other)| other.metadata.deletion_timestamp.is_none());
+        let overlapping = living.filter(|(key, other)| key.name == own_name || overlaps(&other.spec.scale_target_ref));
+        overlapping.map(|(key, _)| key.name.as_str()).collect()
     }
 
     pub fn namespace(&self) -> &str {

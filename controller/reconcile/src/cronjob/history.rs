@@ -40,27 +40,33 @@ fn job_result(status: &JobStatus) -> Option<(Timestamp, JobResult)> {
         .iter()
         .flatten()
         .find(|condition| condition.status == "True" && matches!(&*condition.type_, "Complete" | "Failed"))?;
-    let at =
-        status.completion_time.as_ref().or(last.last_transition_time.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+    let at = status
+        .completion_time
+        .as_ref()
+        .or(last.last_transition_time.as_ref())
+        .map_or(Timestamp::UNIX_EPOCH, |time| time.0);
     Some((at, if last.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
 }
 
 /// The CronJob's Jobs, oldest first. Times from a clock that was ahead count as unknown, and thus as the oldest.
 pub fn children(view: &View, parent: Parent<'_>, now: Timestamp) -> Vec<ChildJob> {
-    let controlled = view.dependents(parent.uid()).filter(|i| i.controller().is_some_and(|o| o.uid == parent.uid()));
+    let controlled = view
+        .dependents(parent.uid())
+        .filter(|identity| identity.controller().is_some_and(|owner| owner.uid == parent.uid()));
     let read = |identity: &Arc<Identity>| {
         let job = view.jobs.get(&identity.key)?.read();
         let created = job.metadata.creation_timestamp.map(|time| time.0);
-        let scheduled = job.metadata.annotations.as_ref().and_then(|all| parse_time(all.get(SCHEDULED)?));
+        let scheduled =
+            job.metadata.annotations.as_ref().and_then(|annotations| parse_time(annotations.get(SCHEDULED)?));
         let status = job.status.unwrap_or_default();
         let started = status.start_time.as_ref().map(|time| time.0).or(created);
         let [started, scheduled] = [started, scheduled].map(|at| at.filter(|at| !is_from_future(*at, now)));
         Some(ChildJob { identity: identity.clone(), started, scheduled, ended: job_result(&status) })
     };
 
-    let mut all: Vec<_> = controlled.filter_map(read).collect();
-    all.sort_by(|a, b| (a.started, &a.identity.key).cmp(&(b.started, &b.identity.key)));
-    all
+    let mut children: Vec<_> = controlled.filter_map(read).collect();
+    children.sort_by(|a, b| (a.started, &a.identity.key).cmp(&(b.started, &b.identity.key)));
+    children
 }
 
 /// Updates the status from the Jobs. Returns events for those that finished or went missing.
@@ -76,8 +82,9 @@ pub fn update_status(
         let child = children.iter().find(|child| entry.uid.as_deref() == Some(&child.identity.uid));
         let name = entry.name.as_deref().unwrap_or_default();
         match child.map(|child| child.ended) {
-            Some(Some((_, how))) => {
-                events.push(parent.event("SawCompletedJob", format!("Saw completed job: {name}, condition: {how:?}")));
+            Some(Some((_, result))) => {
+                events
+                    .push(parent.event("SawCompletedJob", format!("Saw completed job: {name}, condition: {result:?}")));
             }
             Some(None) => {}
             None => events.push(parent.event("MissingJob", format!("Active job went missing: {name}"))),
@@ -93,7 +100,8 @@ pub fn update_status(
         status.last_schedule_time = scheduled.map(crate::action::time);
     }
 
-    let successes = children.iter().filter_map(|child| child.ended.filter(|(_, how)| *how == JobResult::Complete));
+    let successes =
+        children.iter().filter_map(|child| child.ended.filter(|(_, result)| *result == JobResult::Complete));
     let last = successes.map(|(at, _)| at).filter(|at| !is_from_future(*at, now)).max();
     status.last_successful_time.take_if(|time| is_from_future(time.0, now));
     if last > status.last_successful_time.as_ref().map(|time| time.0) {
@@ -122,11 +130,13 @@ pub fn prune(parent: Parent<'_>, spec: &CronJobSpec, children: &[ChildJob], plan
         (JobResult::Complete, spec.successful_jobs_history_limit.unwrap_or(3)),
         (JobResult::Failed, spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
-    for (how, keep) in limits {
-        let ended = children.iter().filter(|child| child.ended.is_some_and(|(_, ended)| ended == how));
+    for (result, keep) in limits {
+        let ended = children.iter().filter(|child| child.ended.is_some_and(|(_, ended)| ended == result));
         let ended: Vec<_> = ended.filter(|child| !child.identity.deleting).collect();
         let excess = ended.len().saturating_sub(usize::try_from(keep).unwrap_or(0));
-        ended.into_iter().take(excess).for_each(|child| delete(parent, child, plan));
+        for child in ended.into_iter().take(excess) {
+            delete(parent, child, plan);
+        }
     }
 }
 

@@ -49,32 +49,32 @@ impl Controller for CronJobs {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.cron_jobs.iter().map(|(k, _)| k.clone()).collect()
+        view.cron_jobs.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(cron) = c.view.cron_jobs.get(key) else { return plan };
+        let Some(cron) = context.view.cron_jobs.get(key) else { return plan };
         let parent = Parent { workload: &CRON, meta: &cron.metadata };
         if parent.is_deleting() {
             return plan;
         }
 
-        let children = history::children(c.view, parent, c.now);
+        let children = history::children(context.view, parent, context.now);
         let mut status = cron.status.clone().unwrap_or_default();
-        let mut events = history::update_status(parent, &children, &mut status, c.now);
+        let mut events = history::update_status(parent, &children, &mut status, context.now);
 
         let last = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
-        if let Some(last) = last.map(|time| time.0).filter(|last| is_from_future(*last, c.now)) {
+        if let Some(last) = last.map(|time| time.0).filter(|last| is_from_future(*last, context.now)) {
             let message =
                 format!("the schedule had advanced to {last:.0}, which is in the future; continuing from now");
-            events.extend(parent.warning_once(c.view, "ClockSetBack", message));
-            status.last_schedule_time = Some(crate::action::time(c.now));
+            events.extend(parent.warning_once(context.view, "ClockSetBack", message));
+            status.last_schedule_time = Some(crate::action::time(context.now));
         }
 
         history::prune(parent, &cron.spec, &children, &mut plan);
         if cron.spec.suspend != Some(true) {
-            Scheduler { c, parent, cron }.run(&children, &status, &mut plan);
+            Scheduler { context, parent, cron }.run(&children, &status, &mut plan);
         }
 
         if status != cron.status.clone().unwrap_or_default() {
@@ -94,15 +94,15 @@ impl Controller for CronJobs {
     }
 
     /// A CronJob's status has no condition for a rejected Job, so only an event is recorded.
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(cron) = c.view.cron_jobs.get(key) else { return Vec::new() };
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(cron) = context.view.cron_jobs.get(key) else { return Vec::new() };
         let parent = Parent { workload: &CRON, meta: &cron.metadata };
-        parent.warning_once(c.view, "FailedCreate", format!("Error creating job: {why}")).into_iter().collect()
+        parent.warning_once(context.view, "FailedCreate", format!("Error creating job: {cause}")).into_iter().collect()
     }
 }
 
 struct Scheduler<'a> {
-    c: &'a Context<'a>,
+    context: &'a Context<'a>,
     parent: Parent<'a>,
     cron: &'a CronJob,
 }
@@ -111,11 +111,11 @@ impl Scheduler<'_> {
     /// Starts the run that is due, and requeues for the next one.
     fn run(&self, children: &[ChildJob], status: &CronJobStatus, plan: &mut Plan) {
         let spec = &self.cron.spec;
-        let now = self.c.now;
+        let now = self.context.now;
         let schedule = match Schedule::read(&spec.schedule) {
             Ok(schedule) => schedule,
-            Err(why) => {
-                return self.warn("UnparseableSchedule", format!("unparseable schedule: {why}"), plan);
+            Err(error) => {
+                return self.warn("UnparseableSchedule", format!("unparseable schedule: {error}"), plan);
             }
         };
         let Ok(zone) = spec.time_zone.as_deref().map_or(Ok(TimeZone::UTC), TimeZone::get) else {
@@ -142,16 +142,16 @@ impl Scheduler<'_> {
             // The run starts when the active Job finishes.
             Some("Forbid") if is_running && !bug!("concurrency_ignored") => {
                 if now.duration_since(due) < REPORT_WITHIN {
-                    let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
-                    plan.push(self.parent.event("JobAlreadyActive", why.into()));
+                    let message =
+                        "Not starting job because prior execution is running and concurrency policy is Forbid";
+                    plan.push(self.parent.event("JobAlreadyActive", message.into()));
                 }
                 return;
             }
             Some("Replace") => {
-                children
-                    .iter()
-                    .filter(|job| job.ended.is_none())
-                    .for_each(|job| history::delete(self.parent, job, plan));
+                for job in children.iter().filter(|job| job.ended.is_none()) {
+                    history::delete(self.parent, job, plan);
+                }
             }
             _ => {}
         }
@@ -162,7 +162,7 @@ impl Scheduler<'_> {
     }
 
     fn warn(&self, reason: &'static str, message: String, plan: &mut Plan) {
-        plan.actions.extend(self.parent.warning_once(self.c.view, reason, message));
+        plan.actions.extend(self.parent.warning_once(self.context.view, reason, message));
     }
 
     /// Whether a due run is within its starting deadline. Warns about missed runs.
@@ -174,8 +174,9 @@ impl Scheduler<'_> {
         due: Timestamp,
         plan: &mut Plan,
     ) -> bool {
-        let deadline = self.cron.spec.starting_deadline_seconds.map(|s| after(due, SignedDuration::from_secs(s)));
-        if deadline.is_some_and(|deadline| deadline < self.c.now) {
+        let deadline =
+            self.cron.spec.starting_deadline_seconds.map(|seconds| after(due, SignedDuration::from_secs(seconds)));
+        if deadline.is_some_and(|deadline| deadline < self.context.now) {
             let at = due.strftime("%a, %d %b %Y %H:%M:%S +0000");
             self.warn("MissSchedule", format!("Missed scheduled time to start a job: {at}"), plan);
             return false;
@@ -183,8 +184,9 @@ impl Scheduler<'_> {
 
         let missed = std::iter::successors(schedule.next(last, zone), |run| schedule.next(*run, zone));
         if missed.take_while(|run| *run < due).nth(MISSED_MAX).is_some() {
-            let why = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.warn("TooManyMissedTimes", why.into(), plan);
+            let message =
+                "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+            self.warn("TooManyMissedTimes", message.into(), plan);
         }
         true
     }

@@ -30,20 +30,21 @@ pub struct NodeConstraints {
 impl NodeConstraints {
     pub fn of(template: &PodTemplateSpec) -> NodeConstraints {
         let spec = template.spec.clone().unwrap_or_default();
-        let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
-        let required = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
+        let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+        let required =
+            affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
         NodeConstraints {
             tolerations: tolerations(&spec),
             node: spec.node_name.filter(|name| !name.is_empty()),
             labels: spec.node_selector.unwrap_or_default(),
-            terms: required.map(|r| r.node_selector_terms.iter().map(NodeTerm::of).collect()),
+            terms: required.map(|selector| selector.node_selector_terms.iter().map(NodeTerm::of).collect()),
         }
     }
 
     pub fn eligibility(&self, node: &Node) -> Eligibility {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let none = Labels::new();
-        let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+        let no_labels = Labels::new();
+        let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);
         let is_selected = self.node.as_deref().is_none_or(|wanted| wanted == name)
             && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)));
@@ -51,14 +52,18 @@ impl NodeConstraints {
             return Eligibility::Ineligible;
         }
 
-        let taints = node.spec.as_ref().and_then(|s| s.taints.as_ref());
-        let is_tolerated =
-            |taint: &Taint| self.tolerations.iter().any(|t| tolerates(t, taint)) || bug!("daemons_on_any_node");
-        let untolerated: Vec<_> =
-            taints.into_iter().flatten().filter(|t| t.effect != "PreferNoSchedule" && !is_tolerated(t)).collect();
+        let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
+        let is_tolerated = |taint: &Taint| {
+            self.tolerations.iter().any(|toleration| tolerates(toleration, taint)) || bug!("daemons_on_any_node")
+        };
+        let untolerated: Vec<_> = taints
+            .into_iter()
+            .flatten()
+            .filter(|taint| taint.effect != "PreferNoSchedule" && !is_tolerated(taint))
+            .collect();
         match untolerated.as_slice() {
             [] => Eligibility::Eligible,
-            some if some.iter().any(|taint| taint.effect == "NoExecute") => Eligibility::Ineligible,
+            taints if taints.iter().any(|taint| taint.effect == "NoExecute") => Eligibility::Ineligible,
             _ => Eligibility::KeepExisting,
         }
     }
@@ -67,10 +72,10 @@ impl NodeConstraints {
 /// The pod's node: the one it is bound to, or the one its affinity pins it to.
 pub fn node_of(pod: &Pod) -> Option<String> {
     let affinity = || pod.spec.affinity.as_ref()?.node_affinity.as_ref();
-    let only = || {
+    let only_node = || {
         let required = affinity()?.required_during_scheduling_ignored_during_execution.as_ref()?;
         let term = NodeTerm::of(required.node_selector_terms.first()?);
         term.names()?.first().cloned()
     };
-    pod.node.as_deref().map(str::to_owned).or_else(only)
+    pod.node.as_deref().map(str::to_owned).or_else(only_node)
 }

@@ -45,7 +45,7 @@ impl Controller for DaemonSets {
             _ => DAEMONS.affected_keys(view, change, |labels| {
                 let sets = view.daemon_sets.namespace(&change.key.namespace);
                 let fits = |set: &DaemonSet| {
-                    set.spec.as_ref().is_some_and(|s| matches(&owned::selector(&s.selector), Some(labels)))
+                    set.spec.as_ref().is_some_and(|spec| matches(&owned::selector(&spec.selector), Some(labels)))
                 };
                 sets.filter(|(_, set)| fits(set)).map(|(key, _)| key.clone()).collect()
             }),
@@ -53,32 +53,35 @@ impl Controller for DaemonSets {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.daemon_sets.iter().map(|(k, _)| k.clone()).collect()
+        view.daemon_sets.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(set) = c.view.daemon_sets.get(key) else { return plan };
+        let Some(set) = context.view.daemon_sets.get(key) else { return plan };
         let Some(spec) = &set.spec else { return plan };
         let parent = Parent { workload: &DAEMONS, meta: &set.metadata };
 
         let selector = owned::selector(&spec.selector);
-        let pods = parent.claim(c.view, |pod| matches(&selector, Some(&pod.labels)), &mut plan);
+        let pods = parent.claim(context.view, |pod| matches(&selector, Some(&pod.labels)), &mut plan);
         if parent.is_deleting() {
             return plan;
         }
 
-        let mut revisions = Revisions::read(c.view, parent, &selector, &mut plan);
-        let wanted = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
-        let in_use: BTreeSet<_> =
-            pods.iter().filter_map(|pod| pod.labels.get(HASH)).map(|h| format!("{}-{h}", parent.name())).collect();
+        let mut revisions = Revisions::read(context.view, parent, &selector, &mut plan);
+        let wanted = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
+        let in_use: BTreeSet<_> = pods
+            .iter()
+            .filter_map(|pod| pod.labels.get(HASH))
+            .map(|hash| format!("{}-{hash}", parent.name()))
+            .collect();
         let in_use = in_use.iter().map(String::as_str).chain([&*wanted.name]).collect();
-        revisions.prune(c.view, &in_use, spec.revision_history_limit, &mut plan);
+        revisions.prune(context.view, &in_use, spec.revision_history_limit, &mut plan);
 
-        let state = DaemonState::gather(c, parent, set, spec, wanted.hash(), &pods);
-        state.sync_nodes(c, &mut plan);
-        state.roll(c, &mut plan);
-        status::status(c, &state, &mut plan);
+        let state = DaemonState::gather(context, parent, set, spec, wanted.hash(), &pods);
+        state.sync_nodes(context, &mut plan);
+        state.roll(context, &mut plan);
+        status::status(context, &state, &mut plan);
         plan
     }
 
@@ -86,9 +89,9 @@ impl Controller for DaemonSets {
         matches!(rejected, Action::Create { .. })
     }
 
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(set) = c.view.daemon_sets.get(key) else { return Vec::new() };
-        replica_failure::report(Parent { workload: &DAEMONS, meta: &set.metadata }, &**set, c.now, why)
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(set) = context.view.daemon_sets.get(key) else { return Vec::new() };
+        replica_failure::report(Parent { workload: &DAEMONS, meta: &set.metadata }, &**set, context.now, cause)
     }
 }
 
@@ -106,7 +109,7 @@ struct DaemonState<'a> {
 
 impl<'a> DaemonState<'a> {
     fn gather(
-        c: &Context<'a>,
+        context: &Context<'a>,
         parent: Parent<'a>,
         set: &'a DaemonSet,
         spec: &'a DaemonSetSpec,
@@ -119,7 +122,7 @@ impl<'a> DaemonState<'a> {
             by_node.entry(eligibility::node_of(pod).unwrap_or_default()).or_default().push(pod.clone());
         }
 
-        let slots = c.view.nodes.iter().map(|(key, node)| {
+        let slots = context.view.nodes.iter().map(|(key, node)| {
             NodeSlot::new(&key.name, constraints.eligibility(node), by_node.remove(&key.name).unwrap_or_default(), hash)
         });
         let slots = slots.collect();
@@ -128,13 +131,13 @@ impl<'a> DaemonState<'a> {
     }
 
     /// Creates missing pods on eligible nodes and deletes pods from ineligible ones.
-    fn sync_nodes(&self, c: &Context<'_>, plan: &mut Plan) {
+    fn sync_nodes(&self, context: &Context<'_>, plan: &mut Plan) {
         let mut budget = create_burst(&self.spec.template);
         for slot in &self.slots {
             if budget == 0 {
                 return;
             }
-            let has_created = self.sync_node(c, slot, plan);
+            let has_created = self.sync_node(context, slot, plan);
             budget -= usize::from(has_created);
         }
 

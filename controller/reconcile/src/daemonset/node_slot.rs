@@ -24,7 +24,7 @@ impl<'a> NodeSlot<'a> {
     pub fn new(node: &'a str, eligibility: Eligibility, mut pods: Vec<Arc<Pod>>, hash: &str) -> NodeSlot<'a> {
         pods.sort_by_key(|pod| (pod.created, pod.identity.key.name.clone()));
         let mut running = pods.iter().filter(|pod| pods::is_active(pod));
-        let is_new = |pod: &&Arc<Pod>| pod.labels.get(super::HASH).is_some_and(|of| of == hash);
+        let is_new = |pod: &&Arc<Pod>| pod.labels.get(super::HASH).is_some_and(|label| label == hash);
         let new = running.clone().find(is_new).cloned();
         let old = running.find(|pod| !is_new(pod)).cloned();
         NodeSlot { node, eligibility, pods, new, old }
@@ -33,25 +33,27 @@ impl<'a> NodeSlot<'a> {
 
 impl DaemonState<'_> {
     /// Reconciles a node's pods, ignoring template changes. Returns true if it created one.
-    pub fn sync_node(&self, c: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) -> bool {
+    pub fn sync_node(&self, context: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) -> bool {
         if slot.eligibility == Eligibility::Ineligible {
-            slot.pods.iter().filter(|pod| !pod.is_deleting()).for_each(|pod| self.parent.delete(pod, plan));
+            for pod in slot.pods.iter().filter(|pod| !pod.is_deleting()) {
+                self.parent.delete(pod, plan);
+            }
             return false;
         }
-        self.delete_surplus(c, slot, plan);
+        self.delete_surplus(context, slot, plan);
 
         let ended: Vec<_> = slot.pods.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).collect();
         let Some(last) = ended.last() else {
             // A terminating predecessor may still hold the node's ports and files.
             let is_empty = slot.pods.is_empty() || bug!("daemons_overlap") && slot.new.is_none() && slot.old.is_none();
-            let creates = is_empty && slot.eligibility == Eligibility::Eligible;
-            if creates {
+            let should_create = is_empty && slot.eligibility == Eligibility::Eligible;
+            if should_create {
                 self.create(slot.node, 0, plan);
             }
-            return creates;
+            return should_create;
         };
 
-        if let Some(next) = backoff::waits_until(last, c.now) {
+        if let Some(next) = backoff::waits_until(last, context.now) {
             plan.requeue_at(next);
             return false;
         }
@@ -67,22 +69,22 @@ impl DaemonState<'_> {
             plan.push(self.parent.warning(reason, message));
         }
 
-        let creates = slot.eligibility == Eligibility::Eligible && ended.len() == slot.pods.len();
-        if creates {
-            self.create(slot.node, backoff::failures(last, c.now), plan);
+        let should_create = slot.eligibility == Eligibility::Eligible && ended.len() == slot.pods.len();
+        if should_create {
+            self.create(slot.node, backoff::failures(last, context.now), plan);
         }
-        creates
+        should_create
     }
 
     /// Deletes surplus active pods. One stays, or during a surge one old and one new.
-    fn delete_surplus(&self, c: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) {
+    fn delete_surplus(&self, context: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) {
         let (surge, _) = self.bounds();
         let stays = |pod: &Arc<Pod>| {
-            let is = |other: &Option<Arc<Pod>>| other.as_ref().is_some_and(|o| Arc::ptr_eq(o, pod));
+            let is_same_pod = |other: &Option<Arc<Pod>>| other.as_ref().is_some_and(|other| Arc::ptr_eq(other, pod));
             match (&slot.new, &slot.old) {
                 (Some(new), Some(old)) if surge > 0 => {
-                    let is_superseded = !old.is_ready() || self.is_available(c, new);
-                    is(&slot.new) || is(&slot.old) && !is_superseded
+                    let is_superseded = !old.is_ready() || self.is_available(context, new);
+                    is_same_pod(&slot.new) || is_same_pod(&slot.old) && !is_superseded
                 }
                 (Some(new), Some(old)) => {
                     let first = if (new.created, &new.identity.key.name) < (old.created, &old.identity.key.name) {
@@ -92,16 +94,18 @@ impl DaemonState<'_> {
                     };
                     Arc::ptr_eq(first, pod)
                 }
-                _ => is(&slot.new) || is(&slot.old),
+                _ => is_same_pod(&slot.new) || is_same_pod(&slot.old),
             }
         };
 
         let running = slot.pods.iter().filter(|pod| pods::is_active(pod));
-        running.filter(|pod| !stays(pod)).for_each(|pod| self.parent.delete(pod, plan));
+        for pod in running.filter(|pod| !stays(pod)) {
+            self.parent.delete(pod, plan);
+        }
     }
 
     /// Whether the pod has been ready for `minReadySeconds`.
-    pub fn is_available(&self, c: &Context<'_>, pod: &Pod) -> bool {
-        pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)).is_ok()
+    pub fn is_available(&self, context: &Context<'_>, pod: &Pod) -> bool {
+        pods::availability(context, pod, self.spec.min_ready_seconds.unwrap_or(0)).is_ok()
     }
 }

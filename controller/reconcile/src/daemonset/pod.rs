@@ -22,19 +22,21 @@ pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     ];
 
     let count = DEFAULT_TOLERATIONS.len() - usize::from(spec.host_network != Some(true));
-    let mut all = spec.tolerations.clone().unwrap_or_default();
+    let mut tolerations = spec.tolerations.clone().unwrap_or_default();
     for (condition, effect) in &DEFAULT_TOLERATIONS[..count] {
-        let own = Toleration {
+        let added = Toleration {
             key: Some(format!("node.kubernetes.io/{condition}")),
             operator: Some("Exists".into()),
             effect: Some((*effect).into()),
             ..Default::default()
         };
         // This overrides the template's `tolerationSeconds` for the same taint.
-        all.retain(|t| (&t.key, &t.operator, &t.effect) != (&own.key, &own.operator, &own.effect));
-        all.push(own);
+        tolerations.retain(|toleration| {
+            (&toleration.key, &toleration.operator, &toleration.effect) != (&added.key, &added.operator, &added.effect)
+        });
+        tolerations.push(added);
     }
-    all
+    tolerations
 }
 
 impl DaemonState<'_> {
@@ -42,8 +44,12 @@ impl DaemonState<'_> {
     pub fn create(&self, node: &str, failures: i32, plan: &mut Plan) {
         let mut pod = self.parent.pod(&self.spec.template);
         pod["metadata"]["labels"][HASH] = json!(self.hash);
-        let generation =
-            self.set.metadata.annotations.as_ref().and_then(|a| a.get("deprecated.daemonset.template.generation"));
+        let generation = self
+            .set
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|annotations| annotations.get("deprecated.daemonset.template.generation"));
         if let Some(generation) = generation {
             pod["metadata"]["labels"]["pod-template-generation"] = json!(generation);
         }

@@ -11,30 +11,30 @@ use skiff_types::bug;
 impl DaemonState<'_> {
     /// `maxSurge` and `maxUnavailable`, as node counts.
     pub fn bounds(&self) -> (i32, i32) {
-        let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
+        let rolling = self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
         let nodes = self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible).count();
-        let amount = |a: Option<&IntOrString>| resolve(a, i32::try_from(nodes).unwrap_or(i32::MAX), true);
-        let surge = amount(rolling.and_then(|r| r.max_surge.as_ref()));
-        let unavailable = rolling.and_then(|r| r.max_unavailable.as_ref());
+        let amount = |limit: Option<&IntOrString>| resolve(limit, i32::try_from(nodes).unwrap_or(i32::MAX), true);
+        let surge = amount(rolling.and_then(|rolling| rolling.max_surge.as_ref()));
+        let unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         let max_unavailable = unavailable.map_or(1, |max_unavailable| amount(Some(max_unavailable)));
         // If both were zero, the rollout could never progress.
         if surge == 0 { (0, max_unavailable.max(1)) } else { (surge, max_unavailable) }
     }
 
-    pub fn roll(&self, c: &Context<'_>, plan: &mut Plan) {
-        if self.spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
+    pub fn roll(&self, context: &Context<'_>, plan: &mut Plan) {
+        if self.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
             return;
         }
         match self.bounds() {
-            (0, max_unavailable) => self.replace(c, max_unavailable, plan),
-            (surge, _) => self.surge(c, surge, plan),
+            (0, max_unavailable) => self.replace(context, max_unavailable, plan),
+            (surge, _) => self.surge(context, surge, plan),
         }
     }
 
     /// Deletes old pods so that new ones replace them.
-    fn replace(&self, c: &Context<'_>, max_unavailable: i32, plan: &mut Plan) {
+    fn replace(&self, context: &Context<'_>, max_unavailable: i32, plan: &mut Plan) {
         let serves = |slot: &NodeSlot<'_>| {
-            slot.new.iter().chain(&slot.old).any(|pod| self.is_available(c, pod) && !pod.is_suspected)
+            slot.new.iter().chain(&slot.old).any(|pod| self.is_available(context, pod) && !pod.is_suspected)
         };
 
         // A node that would get no replacement retains its pod.
@@ -45,7 +45,7 @@ impl DaemonState<'_> {
         for slot in wanted().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
             // Deleting an unavailable pod costs no availability.
-            if !self.is_available(c, old) {
+            if !self.is_available(context, old) {
                 self.parent.delete(old, plan);
             } else if deletions_left > 0 || bug!("all_daemons_go_at_once") {
                 deletions_left -= 1;
@@ -55,17 +55,17 @@ impl DaemonState<'_> {
     }
 
     /// Creates new pods next to old ones, which are deleted once the new ones are available.
-    fn surge(&self, c: &Context<'_>, surge: i32, plan: &mut Plan) {
+    fn surge(&self, context: &Context<'_>, surge: i32, plan: &mut Plan) {
         let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
-        let waits = |slot: &&NodeSlot<'_>| {
-            slot.old.is_some() && slot.new.as_ref().is_some_and(|new| !self.is_available(c, new))
+        let is_waiting = |slot: &&NodeSlot<'_>| {
+            slot.old.is_some() && slot.new.as_ref().is_some_and(|new| !self.is_available(context, new))
         };
-        let surging = wanted().filter(waits).count();
+        let surging = wanted().filter(is_waiting).count();
         let mut creations_left = surge.saturating_sub(i32::try_from(surging).unwrap_or(i32::MAX));
 
         for slot in wanted().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
-            if !self.is_available(c, old) {
+            if !self.is_available(context, old) {
                 self.create(slot.node, 0, plan);
             } else if creations_left > 0 || bug!("daemon_surge_ignored") {
                 creations_left -= 1;

@@ -7,7 +7,7 @@ use crate::pods;
 use crate::replica_failure::FAILURE;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
-pub fn status(c: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan) {
+pub fn status(context: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan) {
     let mut new = DaemonSetStatus { observed_generation: daemons.set.metadata.generation, ..Default::default() };
     let mut available = 0;
     let mut updated = 0;
@@ -26,15 +26,17 @@ pub fn status(c: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan) {
 
         let active = slot.pods.iter().filter(|pod| pods::is_active(pod));
         let states: Vec<_> =
-            active.map(|pod| pods::availability(c, pod, daemons.spec.min_ready_seconds.unwrap_or(0))).collect();
+            active.map(|pod| pods::availability(context, pod, daemons.spec.min_ready_seconds.unwrap_or(0))).collect();
         available += i32::from(states.iter().any(Result::is_ok));
-        states.into_iter().filter_map(|state| state.err().flatten()).for_each(|at| plan.requeue_at(at));
+        for at in states.into_iter().filter_map(|state| state.err().flatten()) {
+            plan.requeue_at(at);
+        }
     }
 
-    let some = |n: i32| Some(n).filter(|n| *n != 0);
-    new.number_available = some(available);
-    new.updated_number_scheduled = some(updated);
-    new.number_unavailable = some(new.desired_number_scheduled - available);
+    let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
+    new.number_available = non_zero(available);
+    new.updated_number_scheduled = non_zero(updated);
+    new.number_unavailable = non_zero(new.desired_number_scheduled - available);
 
     let old = daemons.set.status.clone().unwrap_or_default();
     let is_missing = new.current_number_scheduled < new.desired_number_scheduled;

@@ -45,7 +45,9 @@ pub fn normalize(mut document: Value) -> Value {
     if let Some(spec) = pod_spec_pointer(&document).and_then(|pointer| document.pointer_mut(pointer)) {
         for list in CONTAINER_LISTS {
             let containers = spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
-            containers.filter_map(|container| container.get_mut("env")?.as_array_mut()).for_each(drop_overridden);
+            for env in containers.filter_map(|container| container.get_mut("env")?.as_array_mut()) {
+                drop_overridden(env);
+            }
         }
     }
     document

@@ -52,7 +52,7 @@ fn problem(state: &'static str, source: &Value, patience_seconds: u64) -> Proble
     Problem { state, detail, patience_seconds, ..Problem::default() }
 }
 
-fn of_exit(state: &'static str, exit: &Value, patience_seconds: u64) -> Problem {
+fn exit_problem(state: &'static str, exit: &Value, patience_seconds: u64) -> Problem {
     let reason = exit["reason"].as_str().filter(|reason| !["Error", "Completed"].contains(reason));
     let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
     Problem {
@@ -63,7 +63,7 @@ fn of_exit(state: &'static str, exit: &Value, patience_seconds: u64) -> Problem 
     }
 }
 
-fn of_container(pod: &Value, status: &Value, is_job: bool) -> Option<Problem> {
+fn container_problem(pod: &Value, status: &Value, is_job: bool) -> Option<Problem> {
     let state = &status["state"];
     if !state["running"].is_null() {
         let limit = compose::value_of(meta::annotation(pod, READY_WITHIN)?, meta::str_at(status, &["name"]))?;
@@ -82,18 +82,20 @@ fn of_container(pod: &Value, status: &Value, is_job: bool) -> Option<Problem> {
         _ if exit["reason"] == "StartError" => Some(problem("cannot start", exit, 0)),
         // A Job has its own limit of retries.
         _ if is_job => None,
-        _ if final_exit_code(pod, status).is_some_and(|code| code != 0) => Some(of_exit("exited", exit, 0)),
+        _ if final_exit_code(pod, status).is_some_and(|code| code != 0) => Some(exit_problem("exited", exit, 0)),
         // The codes with which a shell reports a command that it cannot run.
-        "CrashLoopBackOff" if matches!(exit["exitCode"].as_i64(), Some(126 | 127)) => Some(of_exit("exited", exit, 0)),
+        "CrashLoopBackOff" if matches!(exit["exitCode"].as_i64(), Some(126 | 127)) => {
+            Some(exit_problem("exited", exit, 0))
+        }
         "CrashLoopBackOff" => Some(Problem {
             restarts: status["restartCount"].as_u64(),
-            ..of_exit("is in a crash loop (CrashLoopBackOff): it exited", exit, RETRY_SECONDS)
+            ..exit_problem("is in a crash loop (CrashLoopBackOff): it exited", exit, RETRY_SECONDS)
         }),
         _ => None,
     }
 }
 
-fn located(problem: Problem, pod: &Value, status: &Value) -> Problem {
+fn with_location(problem: Problem, pod: &Value, status: &Value) -> Problem {
     Problem { pod: meta::name(pod).into(), container: meta::str_at(status, &["name"]).into(), ..problem }
 }
 
@@ -108,10 +110,10 @@ impl Rollout<'_> {
             .unwrap_or(&Value::Null);
 
         let found = match status["state"].get("terminated") {
-            Some(exit) => of_exit("exited", exit, 0),
+            Some(exit) => exit_problem("exited", exit, 0),
             None => problem("is not ready", &status["state"]["waiting"], 0),
         };
-        Some(located(found, pod, status))
+        Some(with_location(found, pod, status))
     }
 
     /// The failure that the workload's own status reports.
@@ -149,22 +151,22 @@ impl Rollout<'_> {
 
             let awaits_volume = messages::has_unbound_claims(meta::str_at(unscheduled, &["message"]));
             let patience = if awaits_volume { patience.max(PROVISIONING_SECONDS) } else { patience };
-            found.push(located(problem("cannot be scheduled", unscheduled, patience), pod, &Value::Null));
+            found.push(with_location(problem("cannot be scheduled", unscheduled, patience), pod, &Value::Null));
         }
         found
     }
 
     /// A volume's ConfigMap or Secret does not exist. Only an event reports that.
     fn missing_source(self, pod: &Value) -> Option<Problem> {
-        let own = || self.events.iter().filter(|event| event["involvedObject"]["uid"] == meta::uid(pod));
-        let event = own().find(|event| {
+        let pod_events = || self.events.iter().filter(|event| event["involvedObject"]["uid"] == meta::uid(pod));
+        let event = pod_events().find(|event| {
             event["reason"] == "FailedMount" && messages::has_missing_source(meta::str_at(event, &["message"]))
         })?;
 
         // A node turns to the images once the volumes are mounted.
-        let has_moved_on = own().any(|event| event["reason"] == "Pulling" || event["reason"] == "Pulled");
+        let has_moved_on = pod_events().any(|event| event["reason"] == "Pulling" || event["reason"] == "Pulled");
         let is_blocked = pod["status"]["phase"] == "Pending" && !has_moved_on;
-        is_blocked.then(|| located(problem("cannot mount a volume", event, RETRY_SECONDS), pod, &Value::Null))
+        is_blocked.then(|| with_location(problem("cannot mount a volume", event, RETRY_SECONDS), pod, &Value::Null))
     }
 
     pub fn problems(self) -> Vec<Problem> {
@@ -176,7 +178,9 @@ impl Rollout<'_> {
         let mut found = Vec::new();
         for pod in &pods {
             for status in statuses(pod) {
-                found.extend(of_container(pod, status, self.kind() == "Job").map(|found| located(found, pod, status)));
+                found.extend(
+                    container_problem(pod, status, self.kind() == "Job").map(|found| with_location(found, pod, status)),
+                );
             }
             found.extend(self.missing_source(pod));
         }

@@ -34,10 +34,14 @@ pub fn sources(workload: &Value) -> BTreeSet<Source> {
     let spec = &workload["spec"]["template"]["spec"];
     for volume in meta::list_at(spec, &["volumes"]) {
         add(volume, "configMap", "secret");
-        meta::list_at(volume, &["projected", "sources"]).iter().for_each(|source| add(source, "configMap", "secret"));
+        for source in meta::list_at(volume, &["projected", "sources"]) {
+            add(source, "configMap", "secret");
+        }
     }
     for container in ["initContainers", "containers"].into_iter().flat_map(|list| meta::list_at(spec, &[list])) {
-        meta::list_at(container, &["envFrom"]).iter().for_each(|source| add(source, "configMapRef", "secretRef"));
+        for source in meta::list_at(container, &["envFrom"]) {
+            add(source, "configMapRef", "secretRef");
+        }
         for variable in meta::list_at(container, &["env"]) {
             add(&variable["valueFrom"], "configMapKeyRef", "secretKeyRef");
         }

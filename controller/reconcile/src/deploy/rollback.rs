@@ -61,8 +61,8 @@ pub fn plan(rollout: Rollout<'_>, problem: &Problem, now: Timestamp) -> Option<V
 /// Gives the fields that a rollback wrote to the template's applier, whose next apply could otherwise not remove them.
 pub fn return_fields(workload: &Value) -> Option<Value> {
     let mut entries = meta::list_at(workload, &["metadata", "managedFields"]).to_vec();
-    let own = entries.iter_mut().find(|entry| entry["manager"] == FIELD_MANAGER)?;
-    let mut fields = own["fieldsV1"].as_object_mut()?.shift_remove("f:spec")?;
+    let own_entry = entries.iter_mut().find(|entry| entry["manager"] == FIELD_MANAGER)?;
+    let mut fields = own_entry["fieldsV1"].as_object_mut()?.shift_remove("f:spec")?;
 
     let stamp = ["template", "metadata", "annotations", reload::STAMP].map(|name| format!("f:{name}"));
     ownership::remove(&mut fields, &stamp);

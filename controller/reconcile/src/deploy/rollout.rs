@@ -111,9 +111,10 @@ impl<'a> Rollout<'a> {
 
     /// The workload's revisions, newest first.
     pub(super) fn history(self) -> Vec<&'a Value> {
-        let mut own: Vec<_> = self.revisions.iter().filter(|found| is_controlled_by(found, self.workload)).collect();
-        own.sort_by_key(|revision| std::cmp::Reverse(revision_number(revision)));
-        own
+        let mut revisions: Vec<_> =
+            self.revisions.iter().filter(|found| is_controlled_by(found, self.workload)).collect();
+        revisions.sort_by_key(|revision| std::cmp::Reverse(revision_number(revision)));
+        revisions
     }
 
     pub(super) fn is_of_revision(self, pod: &Value, revision: &Value) -> bool {
@@ -124,21 +125,21 @@ impl<'a> Rollout<'a> {
     /// The numbers of desired pods, and of those that should have the current template.
     fn desired(self) -> (u64, u64) {
         let spec = &self.workload["spec"];
-        let all = match self.kind() {
+        let desired = match self.kind() {
             "DaemonSet" => self.count("desiredNumberScheduled"),
             _ => spec["replicas"].as_u64().unwrap_or(1),
         };
-        (all, all.saturating_sub(spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0)))
+        (desired, desired.saturating_sub(spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0)))
     }
 
     fn is_updated(self) -> bool {
-        let (all, wanted) = self.desired();
+        let (total, wanted) = self.desired();
         let updated = match self.kind() {
             "DaemonSet" => self.count("updatedNumberScheduled"),
             "ReplicaSet" => self.count("replicas"),
             _ => self.count("updatedReplicas"),
         };
-        self.is_observed() && updated >= wanted && self.count("replicas") <= all
+        self.is_observed() && updated >= wanted && self.count("replicas") <= total
     }
 
     /// The pods of the current template that are not terminating.
@@ -172,11 +173,11 @@ impl<'a> Rollout<'a> {
             "Job" if is_true(self.workload, "Failed") => goal == Goal::Started,
             "Job" => is_true(self.workload, "Complete") || (goal != Goal::Complete && pods.iter().any(is_up)),
             _ => {
-                let (all, wanted) = self.desired();
+                let (total, wanted) = self.desired();
                 let exited = pods.iter().filter(|pod| has_exited_cleanly(pod)).count() as u64;
                 let available = self.count("availableReplicas") + self.count("numberAvailable") + exited;
                 let has_pods = pods.into_iter().filter(is_up).count() as u64 >= wanted;
-                self.is_updated() && has_pods && (goal == Goal::Started || available >= all)
+                self.is_updated() && has_pods && (goal == Goal::Started || available >= total)
             }
         }
     }

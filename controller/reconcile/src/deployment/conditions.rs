@@ -9,9 +9,9 @@ use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 
 /// Sets a condition. Its timestamps change only with its status or reason.
-fn set(conditions: &mut Vec<DeploymentCondition>, c: &Context<'_>, new: (&str, &str, &str, String)) {
+fn set(conditions: &mut Vec<DeploymentCondition>, context: &Context<'_>, new: (&str, &str, &str, String)) {
     let (type_, status, reason, message) = new;
-    let old = conditions.iter().find(|o| o.type_ == type_).cloned();
+    let old = conditions.iter().find(|condition| condition.type_ == type_).cloned();
     if let Some(old) = &old
         && old.status == status
         && old.reason.as_deref() == Some(reason)
@@ -20,69 +20,69 @@ fn set(conditions: &mut Vec<DeploymentCondition>, c: &Context<'_>, new: (&str, &
         return;
     }
 
-    let since = old.filter(|o| o.status == status).and_then(|o| o.last_transition_time);
-    conditions.retain(|o| o.type_ != type_);
+    let since = old.filter(|condition| condition.status == status).and_then(|condition| condition.last_transition_time);
+    conditions.retain(|condition| condition.type_ != type_);
     conditions.push(DeploymentCondition {
         type_: type_.into(),
         status: status.into(),
         reason: Some(reason.into()),
         message: Some(message),
-        last_transition_time: Some(since.unwrap_or_else(|| time(c.now))),
-        last_update_time: Some(time(c.now)),
+        last_transition_time: Some(since.unwrap_or_else(|| time(context.now))),
+        last_update_time: Some(time(context.now)),
     });
 }
 
 /// The reason and message of a ReplicaSet's `ReplicaFailure` condition.
 fn failure(set: &ReplicaSet) -> Option<(String, String)> {
     let conditions = set.status.as_ref()?.conditions.as_ref()?;
-    let found = conditions.iter().find(|o| o.type_ == FAILURE && o.status == "True")?;
+    let found = conditions.iter().find(|condition| condition.type_ == FAILURE && condition.status == "True")?;
     Some((found.reason.clone().unwrap_or_default(), found.message.clone().unwrap_or_default()))
 }
 
-fn sum(state: &DeploymentState<'_>, of: impl Fn(&ReplicaSet) -> Option<i32>) -> i32 {
-    state.all().filter_map(|s| of(s)).fold(0, i32::saturating_add)
+fn sum(state: &DeploymentState<'_>, count: impl Fn(&ReplicaSet) -> Option<i32>) -> i32 {
+    state.all().filter_map(|set| count(set)).fold(0, i32::saturating_add)
 }
 
-fn some(n: i32) -> Option<i32> {
-    Some(n).filter(|n| *n != 0)
+fn non_zero(count: i32) -> Option<i32> {
+    Some(count).filter(|count| *count != 0)
 }
 
-pub fn status(c: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Plan) {
+pub fn status(context: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Plan) {
     let old = state.deployment.status.clone().unwrap_or_default();
-    let st = |f: fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> Option<i32>| {
-        move |s: &ReplicaSet| s.status.as_ref().and_then(f)
+    let status_field = |field: fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> Option<i32>| {
+        move |set: &ReplicaSet| set.status.as_ref().and_then(field)
     };
-    let available = sum(state, st(|s| s.available_replicas));
-    let total_spec = state.all().map(|s| replicas(s)).fold(0, i32::saturating_add);
-    let updated = state.new.as_ref().and_then(|n| n.status.as_ref()).map_or(0, |s| s.replicas);
+    let available = sum(state, status_field(|status| status.available_replicas));
+    let total_spec = state.all().map(|set| replicas(set)).fold(0, i32::saturating_add);
+    let updated = state.new.as_ref().and_then(|set| set.status.as_ref()).map_or(0, |status| status.replicas);
 
     let mut new = DeploymentStatus {
         observed_generation: state.deployment.metadata.generation,
-        replicas: some(sum(state, st(|s| Some(s.replicas)))),
-        updated_replicas: some(updated),
-        ready_replicas: some(sum(state, st(|s| s.ready_replicas))),
-        available_replicas: some(available),
-        unavailable_replicas: some(total_spec.saturating_sub(available).max(0)),
-        terminating_replicas: Some(sum(state, st(|s| s.terminating_replicas))),
+        replicas: non_zero(sum(state, status_field(|status| Some(status.replicas)))),
+        updated_replicas: non_zero(updated),
+        ready_replicas: non_zero(sum(state, status_field(|status| status.ready_replicas))),
+        available_replicas: non_zero(available),
+        unavailable_replicas: non_zero(total_spec.saturating_sub(available).max(0)),
+        terminating_replicas: Some(sum(state, status_field(|status| status.terminating_replicas))),
         collision_count: old.collision_count,
         conditions: old.conditions.clone(),
     };
 
     let conditions = new.conditions.get_or_insert_default();
-    progress(c, state, &old, (updated, available), conditions, plan);
+    progress(context, state, &old, (updated, available), conditions, plan);
 
     let wanted = state.desired_replicas();
     if available >= wanted.saturating_sub(max_unavailable(state)) {
         let message = "Deployment has minimum availability.".into();
-        set(conditions, c, ("Available", "True", "MinimumReplicasAvailable", message));
+        set(conditions, context, ("Available", "True", "MinimumReplicasAvailable", message));
     } else {
         let message = "Deployment does not have minimum availability.".into();
-        set(conditions, c, ("Available", "False", "MinimumReplicasUnavailable", message));
+        set(conditions, context, ("Available", "False", "MinimumReplicasUnavailable", message));
     }
 
-    match state.all().filter_map(|s| failure(s)).next() {
-        Some((reason, message)) => set(conditions, c, (FAILURE, "True", &reason, message)),
-        None => conditions.retain(|o| o.type_ != FAILURE),
+    match state.all().filter_map(|set| failure(set)).next() {
+        Some((reason, message)) => set(conditions, context, (FAILURE, "True", &reason, message)),
+        None => conditions.retain(|condition| condition.type_ != FAILURE),
     }
 
     // The revision is written with the status, so it does not bump the generation.
@@ -98,7 +98,7 @@ pub fn status(c: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Plan) {
 }
 
 fn progress(
-    c: &Context<'_>,
+    context: &Context<'_>,
     state: &DeploymentState<'_>,
     old: &DeploymentStatus,
     (updated, available): (i32, i32),
@@ -108,50 +108,51 @@ fn progress(
     let deadline = match state.spec.progress_deadline_seconds {
         // The maximum value disables the deadline and the condition.
         Some(i32::MAX) | None => {
-            conditions.retain(|o| o.type_ != "Progressing");
+            conditions.retain(|condition| condition.type_ != "Progressing");
             return;
         }
         Some(seconds) => SignedDuration::from_secs(i64::from(seconds)),
     };
 
-    let last = conditions.iter().find(|o| o.type_ == "Progressing").cloned();
-    let last_reason = last.as_ref().and_then(|l| l.reason.as_deref()).unwrap_or_default();
+    let last = conditions.iter().find(|condition| condition.type_ == "Progressing").cloned();
+    let last_reason = last.as_ref().and_then(|condition| condition.reason.as_deref()).unwrap_or_default();
     if state.spec.paused == Some(true) {
-        return set(conditions, c, ("Progressing", "Unknown", "DeploymentPaused", "Deployment is paused".into()));
+        return set(conditions, context, ("Progressing", "Unknown", "DeploymentPaused", "Deployment is paused".into()));
     }
     if last_reason == "DeploymentPaused" {
-        set(conditions, c, ("Progressing", "Unknown", "DeploymentResumed", "Deployment is resumed".into()));
+        set(conditions, context, ("Progressing", "Unknown", "DeploymentResumed", "Deployment is resumed".into()));
     }
 
     let Some(new) = &state.new else { return };
     let name = new.metadata.name.as_deref().unwrap_or_default();
     let wanted = state.desired_replicas();
-    let total = sum(state, |s| s.status.as_ref().map(|st| st.replicas));
-    let ready = sum(state, |s| s.status.as_ref().and_then(|st| st.ready_replicas));
+    let total = sum(state, |set| set.status.as_ref().map(|status| status.replicas));
+    let ready = sum(state, |set| set.status.as_ref().and_then(|status| status.ready_replicas));
 
-    let complete = updated == wanted && total == wanted && available == wanted && replicas(new) == wanted;
-    if complete {
+    let is_complete = updated == wanted && total == wanted && available == wanted && replicas(new) == wanted;
+    if is_complete {
         let message = format!("ReplicaSet \"{name}\" has successfully progressed.");
-        return set(conditions, c, ("Progressing", "True", "NewReplicaSetAvailable", message));
+        return set(conditions, context, ("Progressing", "True", "NewReplicaSetAvailable", message));
     }
 
     let old_updated = old.updated_replicas.unwrap_or(0);
     let old_total = old.replicas.unwrap_or(0);
-    let progressing = updated > old_updated
+    let is_progressing = updated > old_updated
         || ready > old.ready_replicas.unwrap_or(0)
         || available > old.available_replicas.unwrap_or(0)
         || old_total.saturating_sub(old_updated) > total.saturating_sub(updated);
-    if progressing || last_reason == "NewReplicaSetAvailable" || last.is_none() {
+    if is_progressing || last_reason == "NewReplicaSetAvailable" || last.is_none() {
         let message = format!("ReplicaSet \"{name}\" is progressing.");
-        conditions.retain(|o| o.type_ != "Progressing" || !progressing);
-        return set(conditions, c, ("Progressing", "True", "ReplicaSetUpdated", message));
+        conditions.retain(|condition| condition.type_ != "Progressing" || !is_progressing);
+        return set(conditions, context, ("Progressing", "True", "ReplicaSetUpdated", message));
     }
 
-    let since = last.as_ref().and_then(|l| l.last_update_time.as_ref()).map_or(c.now, |t| t.0);
-    if c.now >= after(since, deadline) {
+    let since =
+        last.as_ref().and_then(|condition| condition.last_update_time.as_ref()).map_or(context.now, |time| time.0);
+    if context.now >= after(since, deadline) {
         if last_reason != "ProgressDeadlineExceeded" {
             let message = format!("ReplicaSet \"{name}\" has timed out progressing.");
-            set(conditions, c, ("Progressing", "False", "ProgressDeadlineExceeded", message));
+            set(conditions, context, ("Progressing", "False", "ProgressDeadlineExceeded", message));
         }
     } else {
         plan.requeue_at(after(since, deadline));

@@ -37,12 +37,12 @@ impl DeploymentState<'_> {
         self.old.iter().chain(self.new.iter())
     }
     pub fn is_recreate(&self) -> bool {
-        self.spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
+        self.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
     }
 }
 
 pub(crate) fn replicas(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
 pub(crate) fn event(deployment: &Deployment, reason: &'static str, message: String) -> Action {

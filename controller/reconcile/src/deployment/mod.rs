@@ -38,41 +38,51 @@ impl Controller for Deployments {
             ("apps", "deployments") => vec![change.key.clone()],
             ("apps", "replicasets") => {
                 let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
-                let mut keys: Vec<_> =
-                    owners.filter(|o| o.kind == "Deployment").map(|o| Key::new(namespace, &o.name)).collect();
+                let mut keys: Vec<_> = owners
+                    .filter(|owner| owner.kind == "Deployment")
+                    .map(|owner| Key::new(namespace, &owner.name))
+                    .collect();
                 if keys.is_empty() {
-                    keys.extend(view.deployments.namespace(namespace).map(|(k, _)| k.clone()));
+                    keys.extend(view.deployments.namespace(namespace).map(|(key, _)| key.clone()));
                 }
                 keys
             }
             // Recreate waits until all old pods are gone.
             ("", "pods") if change.gone => {
-                let recreate = |d: &Deployment| {
-                    d.spec.as_ref().and_then(|s| s.strategy.as_ref()).and_then(|s| s.type_.as_deref())
+                let recreate = |deployment: &Deployment| {
+                    deployment
+                        .spec
+                        .as_ref()
+                        .and_then(|spec| spec.strategy.as_ref())
+                        .and_then(|strategy| strategy.type_.as_deref())
                         == Some("Recreate")
                 };
-                view.deployments.namespace(namespace).filter(|(_, d)| recreate(d)).map(|(k, _)| k.clone()).collect()
+                view.deployments
+                    .namespace(namespace)
+                    .filter(|(_, deployment)| recreate(deployment))
+                    .map(|(key, _)| key.clone())
+                    .collect()
             }
             _ => Vec::new(),
         }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.deployments.iter().map(|(k, _)| k.clone()).collect()
+        view.deployments.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(deployment) = c.view.deployments.get(key) else { return plan };
+        let Some(deployment) = context.view.deployments.get(key) else { return plan };
         let Some(spec) = &deployment.spec else { return plan };
 
-        let mut state = gather(c.view, deployment, spec, &mut plan);
+        let mut state = gather(context.view, deployment, spec, &mut plan);
         if deployment.metadata.deletion_timestamp.is_none() {
             if spec.paused == Some(true) || replica_sets::is_scaling(&state) {
                 replica_sets::sync_revision(&mut state, false, &mut plan);
                 rolling::scale(&mut state, &mut plan);
             } else if state.is_recreate() {
-                recreate(c, &mut state, &mut plan);
+                recreate(context, &mut state, &mut plan);
             } else {
                 replica_sets::sync_revision(&mut state, true, &mut plan);
                 rolling::step(&mut state, &mut plan);
@@ -80,7 +90,7 @@ impl Controller for Deployments {
             replica_sets::clean_up(&state, &mut plan);
         }
 
-        conditions::status(c, &state, &mut plan);
+        conditions::status(context, &state, &mut plan);
         plan
     }
 }
@@ -101,8 +111,8 @@ fn gather<'a>(
     for (_, set) in view.replica_sets.namespace(meta.namespace.as_deref().unwrap_or_default()) {
         let set = &set.packed;
         let identity = &set.identity;
-        let fits = matches(&selector, Some(&set.labels));
-        match claim(uid, meta.deletion_timestamp.is_some(), identity, fits) {
+        let is_selected = matches(&selector, Some(&set.labels));
+        match claim(uid, meta.deletion_timestamp.is_some(), identity, is_selected) {
             Claim::Ours => sets.push(Arc::new(set.read())),
             Claim::Adopt => {
                 let owner = owner_reference("apps/v1", "Deployment", meta);
@@ -110,32 +120,37 @@ fn gather<'a>(
                 sets.push(Arc::new(set.read()));
             }
             Claim::Release => plan.push(owned::release(identity, uid)),
-            Claim::NotOurs => drop(taken.insert(identity.key.name.clone())),
+            Claim::NotOurs => {
+                taken.insert(identity.key.name.clone());
+            }
         }
     }
 
-    sets.sort_by_key(|s| (s.metadata.creation_timestamp.as_ref().map(|t| t.0), s.metadata.name.clone()));
+    sets.sort_by_key(|set| (set.metadata.creation_timestamp.as_ref().map(|time| time.0), set.metadata.name.clone()));
     // If several match, after a race between controllers, use the oldest. That is deterministic, and it has the pods.
-    let new = sets.iter().find(|s| replica_sets::same_template(spec, s)).cloned();
-    let old = sets.into_iter().filter(|s| new.as_ref().is_none_or(|n| n.metadata.uid != s.metadata.uid)).collect();
+    let new = sets.iter().find(|set| replica_sets::same_template(spec, set)).cloned();
+    let old =
+        sets.into_iter().filter(|set| new.as_ref().is_none_or(|new| new.metadata.uid != set.metadata.uid)).collect();
     DeploymentState { deployment, spec, new, old, taken, revision: None }
 }
 
 /// The Recreate strategy: all old pods terminate before new ones are created.
-fn recreate(c: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
+fn recreate(context: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
     replica_sets::sync_revision(state, false, plan);
 
-    let mut scaled = false;
+    let mut has_scaled = false;
     for set in state.old.clone() {
         if replicas(&set) > 0 {
             scale_to(state, &set, 0, plan);
-            scaled = true;
+            has_scaled = true;
         }
     }
 
-    let old_pods = state.old.iter().filter_map(|s| s.metadata.uid.as_deref()).flat_map(|uid| c.view.dependents(uid));
-    let running = old_pods.filter_map(|i| c.view.pods.get(&i.key)).any(|p| !p.is_finished());
-    if scaled || running && !skiff_types::bug!("recreate_does_not_wait") {
+    let old_pods =
+        state.old.iter().filter_map(|set| set.metadata.uid.as_deref()).flat_map(|uid| context.view.dependents(uid));
+    let has_running_pods =
+        old_pods.filter_map(|identity| context.view.pods.get(&identity.key)).any(|pod| !pod.is_finished());
+    if has_scaled || has_running_pods && !skiff_types::bug!("recreate_does_not_wait") {
         return;
     }
 

@@ -17,18 +17,18 @@ use std::sync::Arc;
 pub(crate) fn scale_to(state: &DeploymentState<'_>, set: &Arc<ReplicaSet>, to: i32, plan: &mut Plan) {
     let from = replicas(set);
     let mut changed = (**set).clone();
-    let resized = from != to;
+    let is_resized = from != to;
     let annotated = annotate_size(&mut changed, state);
     if let Some(spec) = &mut changed.spec {
         spec.replicas = Some(to);
     }
 
-    if !resized && !annotated {
+    if !is_resized && !annotated {
         return;
     }
 
     plan.push(Action::Update { resource: replicaset::resource(), object: value(&changed), subresource: None });
-    if resized {
+    if is_resized {
         let direction = if to > from { "up" } else { "down" };
         let name = set.metadata.name.as_deref().unwrap_or_default();
         let message = format!("Scaled {direction} replica set {name} from {from} to {to}");
@@ -39,32 +39,32 @@ pub(crate) fn scale_to(state: &DeploymentState<'_>, set: &Arc<ReplicaSet>, to: i
 const HASH_LABEL: &str = "pod-template-hash";
 
 fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    meta.annotations.as_ref().and_then(|a| a.get(name)).map(String::as_str)
+    meta.annotations.as_ref().and_then(|annotations| annotations.get(name)).map(String::as_str)
 }
 
 pub fn revision(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
+    annotation(meta, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// Whether a ReplicaSet has this template, ignoring the `pod-template-hash` label.
 pub fn same_template(spec: &DeploymentSpec, set: &ReplicaSet) -> bool {
     let bare = |template: &PodTemplateSpec| {
         let mut template = template.clone();
-        if let Some(labels) = template.metadata.as_mut().and_then(|m| m.labels.as_mut()) {
+        if let Some(labels) = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
             labels.remove(HASH_LABEL);
         }
         template
     };
-    let of_set = set.spec.as_ref().and_then(|s| s.template.as_ref());
-    of_set.is_some_and(|t| bare(t) == bare(&spec.template))
+    let of_set = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+    of_set.is_some_and(|template| bare(template) == bare(&spec.template))
 }
 
 /// Whether the Deployment's replica count changed since its ReplicaSets were last scaled.
 pub fn is_scaling(state: &DeploymentState<'_>) -> bool {
-    state.all().filter(|s| replicas(s) > 0).any(|set| {
+    state.all().filter(|set| replicas(set) > 0).any(|set| {
         annotation(&set.metadata, DESIRED)
-            .and_then(|d| d.parse::<i32>().ok())
-            .is_some_and(|d| d != state.desired_replicas())
+            .and_then(|text| text.parse::<i32>().ok())
+            .is_some_and(|desired| desired != state.desired_replicas())
     })
 }
 
@@ -74,13 +74,13 @@ pub fn annotate_size(set: &mut ReplicaSet, state: &DeploymentState<'_>) -> bool 
     let notes =
         [(DESIRED, desired_replicas.to_string()), (MAX, desired_replicas.saturating_add(max_surge(state)).to_string())];
     let annotations = set.metadata.annotations.get_or_insert_default();
-    let changed = notes.iter().any(|(k, v)| annotations.get(*k) != Some(v));
-    annotations.extend(notes.into_iter().map(|(k, v)| (k.to_owned(), v)));
-    changed
+    let has_changed = notes.iter().any(|(key, value)| annotations.get(*key) != Some(value));
+    annotations.extend(notes.into_iter().map(|(key, value)| (key.to_owned(), value)));
+    has_changed
 }
 
 /// The Deployment annotations that are copied to its ReplicaSets.
-fn copied(meta: &ObjectMeta) -> BTreeMap<String, String> {
+fn inherited_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
     const OWN: [&str; 5] = [
         REVISION,
         DESIRED,
@@ -89,20 +89,20 @@ fn copied(meta: &ObjectMeta) -> BTreeMap<String, String> {
         "deprecated.deployment.rollback.to",
     ];
     let mut annotations = meta.annotations.clone().unwrap_or_default();
-    annotations.retain(|k, _| !OWN.contains(&k.as_str()));
+    annotations.retain(|key, _| !OWN.contains(&key.as_str()));
     annotations
 }
 
 /// Gives the current template's ReplicaSet the newest revision. Creates it if it is missing and `may_create` is set.
 pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &mut Plan) {
-    let newest_old = state.old.iter().map(|s| revision(&s.metadata)).max().unwrap_or(0);
+    let newest_old = state.old.iter().map(|set| revision(&set.metadata)).max().unwrap_or(0);
     let next = newest_old.saturating_add(1);
 
     if let Some(set) = &state.new {
         let mut changed = (**set).clone();
         let annotations = changed.metadata.annotations.get_or_insert_default();
         let before = annotations.clone();
-        annotations.extend(copied(&state.deployment.metadata));
+        annotations.extend(inherited_annotations(&state.deployment.metadata));
 
         let old_revision = revision(&set.metadata);
         if old_revision < next && !skiff_types::bug!("revision_not_raised") {
@@ -136,12 +136,12 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
     let deployment = state.deployment;
     let spec = state.spec;
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
-    let collisions = deployment.status.as_ref().and_then(|s| s.collision_count).unwrap_or(0);
+    let collisions = deployment.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
 
     // Skip names that are taken, for example by a set that was orphaned and adopted elsewhere.
-    let hashes = (collisions..=i32::MAX).map(|n| template_hash(&spec.template, n));
-    let free = |hash: &String| !state.taken.contains(&format!("{name}-{hash}"));
-    let hash = hashes.into_iter().find(free).unwrap_or_default();
+    let hashes = (collisions..=i32::MAX).map(|count| template_hash(&spec.template, count));
+    let is_free = |hash: &String| !state.taken.contains(&format!("{name}-{hash}"));
+    let hash = hashes.into_iter().find(is_free).unwrap_or_default();
 
     let mut template = spec.template.clone();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
@@ -150,7 +150,7 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
 
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.into(), hash.clone());
-    let mut annotations = copied(&deployment.metadata);
+    let mut annotations = inherited_annotations(&deployment.metadata);
     annotations.insert(REVISION.into(), next.to_string());
 
     let mut set = ReplicaSet {
@@ -193,21 +193,21 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
 /// Deletes empty old ReplicaSets beyond the history limit, oldest revision first.
 pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
     let keep = state.spec.revision_history_limit.unwrap_or(10).max(0) as usize;
-    let complete = state.new.as_ref().is_some_and(|new| {
+    let is_complete = state.new.as_ref().is_some_and(|new| {
         let status = new.status.clone().unwrap_or_default();
         status.available_replicas.unwrap_or(0) >= state.desired_replicas() && replicas(new) == state.desired_replicas()
     });
-    if !complete || skiff_types::bug!("history_kept_for_ever") {
+    if !is_complete || skiff_types::bug!("history_kept_for_ever") {
         return;
     }
 
-    let is_empty = |s: &&Arc<ReplicaSet>| {
-        replicas(s) == 0
-            && s.status.as_ref().is_none_or(|st| st.replicas == 0)
-            && s.metadata.deletion_timestamp.is_none()
+    let is_empty = |set: &&Arc<ReplicaSet>| {
+        replicas(set) == 0
+            && set.status.as_ref().is_none_or(|status| status.replicas == 0)
+            && set.metadata.deletion_timestamp.is_none()
     };
     let mut empty: Vec<_> = state.old.iter().filter(is_empty).collect();
-    empty.sort_by_key(|s| revision(&s.metadata));
+    empty.sort_by_key(|set| revision(&set.metadata));
 
     let excess = state.old.len().saturating_sub(keep);
     for set in empty.into_iter().take(excess) {

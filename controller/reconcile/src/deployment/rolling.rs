@@ -15,12 +15,13 @@ fn bounds(state: &DeploymentState<'_>) -> (i32, i32) {
         return (0, 0);
     }
 
-    let rolling = state.spec.strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
+    let rolling = state.spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let quarter = IntOrString::String("25%".into());
-    let amount = |a: Option<&IntOrString>| a.cloned().unwrap_or_else(|| quarter.clone());
+    let amount = |limit: Option<&IntOrString>| limit.cloned().unwrap_or_else(|| quarter.clone());
     let wanted = state.desired_replicas();
-    let surge = resolve(Some(&amount(rolling.and_then(|r| r.max_surge.as_ref()))), wanted, true);
-    let unavailable = resolve(Some(&amount(rolling.and_then(|r| r.max_unavailable.as_ref()))), wanted, false);
+    let surge = resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_surge.as_ref()))), wanted, true);
+    let unavailable =
+        resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()))), wanted, false);
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable.min(wanted)) }
 }
 
@@ -33,15 +34,15 @@ pub fn max_unavailable(state: &DeploymentState<'_>) -> i32 {
 }
 
 fn total(state: &DeploymentState<'_>) -> i32 {
-    state.all().map(|s| replicas(s)).fold(0, i32::saturating_add)
+    state.all().map(|set| replicas(set)).fold(0, i32::saturating_add)
 }
 
 /// The set's available pods, capped at its replica count. Pods beyond that are about to be deleted, even if the status
 /// still counts them.
 fn available(set: &ReplicaSet) -> i32 {
     let status = set.status.as_ref();
-    let reported =
-        status.and_then(|s| if bug!("unready_pods_serve") { Some(s.replicas) } else { s.available_replicas });
+    let reported = status
+        .and_then(|status| if bug!("unready_pods_serve") { Some(status.replicas) } else { status.available_replicas });
     reported.unwrap_or(0).min(if bug!("leaving_pods_serve") { i32::MAX } else { replicas(set) })
 }
 
@@ -77,7 +78,7 @@ pub fn step(state: &mut DeploymentState<'_>, plan: &mut Plan) {
 }
 
 fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
-    let old: Vec<_> = state.old.iter().filter(|s| replicas(s) > 0).cloned().collect();
+    let old: Vec<_> = state.old.iter().filter(|set| replicas(set) > 0).cloned().collect();
     if old.is_empty() {
         return;
     }
@@ -90,7 +91,7 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
         return;
     }
 
-    let mut sizes: Vec<i32> = old.iter().map(|s| replicas(s)).collect();
+    let mut sizes: Vec<i32> = old.iter().map(|set| replicas(set)).collect();
     // Unavailable pods go first, because that costs no availability.
     for (set, size) in old.iter().zip(&mut sizes) {
         let unhealthy = size.saturating_sub(available(set)).clamp(0, removable);
@@ -98,7 +99,7 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
         removable -= unhealthy;
     }
 
-    let mut surplus = state.all().map(|s| available(s)).fold(0, i32::saturating_add).saturating_sub(minimum);
+    let mut surplus = state.all().map(|set| available(set)).fold(0, i32::saturating_add).saturating_sub(minimum);
     for (set, size) in old.iter().zip(&mut sizes) {
         let removed = surplus.min(*size).min(available(set)).max(0);
         *size -= removed;
@@ -115,19 +116,19 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
 /// Handles a resized or paused Deployment. A single active ReplicaSet is scaled directly, and several are scaled in
 /// proportion to their sizes.
 pub fn scale(state: &mut DeploymentState<'_>, plan: &mut Plan) {
-    let active: Vec<_> = state.all().filter(|s| replicas(s) > 0).cloned().collect();
+    let active: Vec<_> = state.all().filter(|set| replicas(set) > 0).cloned().collect();
     let wanted = state.desired_replicas();
     if active.len() <= 1 {
-        let only = active.first().cloned().or_else(|| state.new.clone()).or_else(|| state.old.last().cloned());
-        if let Some(only) = only {
-            scale_to(state, &only, wanted, plan);
+        let candidate = active.first().cloned().or_else(|| state.new.clone()).or_else(|| state.old.last().cloned());
+        if let Some(set) = candidate {
+            scale_to(state, &set, wanted, plan);
         }
         return;
     }
 
-    let new_is_complete = state.new.as_ref().is_some_and(|n| replicas(n) == wanted && available(n) == wanted);
+    let new_is_complete = state.new.as_ref().is_some_and(|new| replicas(new) == wanted && available(new) == wanted);
     if new_is_complete {
-        for set in state.old.clone().iter().filter(|s| replicas(s) > 0) {
+        for set in state.old.clone().iter().filter(|set| replicas(set) > 0) {
             scale_to(state, set, 0, plan);
         }
         return;
@@ -138,13 +139,13 @@ pub fn scale(state: &mut DeploymentState<'_>, plan: &mut Plan) {
 fn proportionally(state: &DeploymentState<'_>, mut active: Vec<Arc<ReplicaSet>>, plan: &mut Plan) {
     let allowed =
         if state.desired_replicas() > 0 { state.desired_replicas().saturating_add(max_surge(state)) } else { 0 };
-    let sum = active.iter().map(|s| replicas(s)).fold(0, i32::saturating_add);
+    let sum = active.iter().map(|set| replicas(set)).fold(0, i32::saturating_add);
     let mut remaining = allowed.saturating_sub(sum);
 
     // Among equal sizes, scale up the newest first and scale down the oldest first.
-    active.sort_by_key(|s| {
-        let created = s.metadata.creation_timestamp.as_ref().map_or(0, |t| t.0.as_second());
-        (std::cmp::Reverse(replicas(s)), if remaining > 0 { -created } else { created })
+    active.sort_by_key(|set| {
+        let created = set.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
+        (std::cmp::Reverse(replicas(set)), if remaining > 0 { -created } else { created })
     });
 
     let change = remaining;

@@ -49,10 +49,10 @@ impl Controller for Claims {
         view.resource_claims.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let next = c.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
-            Value::Null => sync_unallocated(c.view, claim),
-            _ => sync_allocated(c.view, claim),
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let next = context.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
+            Value::Null => sync_unallocated(context.view, claim),
+            _ => sync_allocated(context.view, claim),
         });
         Plan { actions: next.into_iter().collect(), again_at: None }
     }

@@ -41,26 +41,29 @@ impl Controller for Templates {
         view.pods.values().filter_map(|pod| key_if_relevant(pod)).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = c.view.pods.get(key).filter(|pod| key_if_relevant(pod).is_some()) else { return plan };
+        let Some(pod) = context.view.pods.get(key).filter(|pod| key_if_relevant(pod).is_some()) else { return plan };
 
         let mut statuses = Vec::new();
-        let mut changed = false;
+        let mut has_changed = false;
         for entry in &pod.devices {
             let Some(template) = &entry.template else { continue };
-            if let Some(claim) = existing_claim(c.view, pod, entry) {
-                changed |= entry.claim.as_deref() != Some(claim);
+            if let Some(claim) = existing_claim(context.view, pod, entry) {
+                has_changed |= entry.claim.as_deref() != Some(claim);
                 statuses.push(json!({"name": entry.name, "resourceClaimName": claim}));
-            } else if let Some(template) = c.view.resource_claim_templates.get(&Key::new(&key.namespace, template)) {
+            } else if let Some(template) =
+                context.view.resource_claim_templates.get(&Key::new(&key.namespace, template))
+            {
                 plan.push(create_claim(pod, &entry.name, &template.json["spec"]));
             } else {
-                let why = format!("PodResourceClaim {}: resource claim template {template:?} not found", entry.name);
-                plan.actions.extend(self.on_rejected(c, key, &why));
+                let message =
+                    format!("PodResourceClaim {}: resource claim template {template:?} not found", entry.name);
+                plan.actions.extend(self.on_rejected(context, key, &message));
             }
         }
 
-        if changed {
+        if has_changed {
             let patch = json!({"metadata": {"uid": pod.identity.uid}, "status": {"resourceClaimStatuses": statuses}});
             plan.push(Action::Patch {
                 resource: Resource::clone(&pod.identity.resource),
@@ -76,34 +79,37 @@ impl Controller for Templates {
         matches!(rejected, Action::Create { .. })
     }
 
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let note = c.view.pods.get(key).map(|pod| EventNote {
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let note = context.view.pods.get(key).map(|pod| EventNote {
             resource: Resource::clone(&pod.identity.resource),
             kind: "Pod".into(),
             key: key.clone(),
             uid: pod.identity.uid.clone(),
             warning: true,
             reason: "FailedResourceClaimCreation",
-            message: why.into(),
+            message: cause.into(),
         });
-        note.and_then(|note| note.once(c.view)).into_iter().collect()
+        note.and_then(|note| note.once(context.view)).into_iter().collect()
     }
 }
 
 fn key_if_relevant(pod: &Pod) -> Option<Key> {
-    let wants = pod.devices.iter().any(|entry| entry.template.is_some());
-    (wants && !pod.is_deleting() && !pod.is_finished()).then(|| Key::clone(&pod.identity.key))
+    let uses_templates = pod.devices.iter().any(|entry| entry.template.is_some());
+    (uses_templates && !pod.is_deleting() && !pod.is_finished()).then(|| Key::clone(&pod.identity.key))
 }
 
 /// The existing claim for an entry, preferring the one named in the pod's status.
 fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str> {
-    let own = || {
-        let all = view.dependents(&pod.identity.uid).filter(|dependent| dependent.resource.plural == "resourceclaims");
-        all.filter(|dependent| dependent.key.namespace == pod.identity.key.namespace)
+    let own_claims = || {
+        let claims =
+            view.dependents(&pod.identity.uid).filter(|dependent| dependent.resource.plural == "resourceclaims");
+        claims
+            .filter(|dependent| dependent.key.namespace == pod.identity.key.namespace)
             .filter_map(|dependent| view.resource_claims.get(&dependent.key))
     };
-    let named = own().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
-    let found = named.or_else(|| own().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
+    let named = own_claims().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
+    let found =
+        named.or_else(|| own_claims().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
     Some(&found.identity.key.name)
 }
 

@@ -41,39 +41,39 @@ impl Controller for Disruption {
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         match change.resource.plural.as_str() {
             "poddisruptionbudgets" => vec![change.key.clone()],
-            _ => view.disruption_budgets.namespace(&change.key.namespace).map(|(k, _)| k.clone()).collect(),
+            _ => view.disruption_budgets.namespace(&change.key.namespace).map(|(key, _)| key.clone()).collect(),
         }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.disruption_budgets.iter().map(|(k, _)| k.clone()).collect()
+        view.disruption_budgets.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(budget) = c.view.disruption_budgets.get(key) else { return plan };
+        let Some(budget) = context.view.disruption_budgets.get(key) else { return plan };
 
-        let pods = selected(c.view, budget);
+        let pods = selected_pods(context.view, budget);
         let old = budget.status.clone().unwrap_or_default();
-        let granted = still_granted(c, &old, &pods, &mut plan);
+        let granted = still_granted(context, &old, &pods, &mut plan);
         let pods = pods::one_per_replica(pods);
 
-        let is_healthy = |p: &Pod| {
-            !p.is_deleting() && !p.is_suspected && (p.is_ready() || skiff_types::bug!("unready_pods_are_healthy"))
+        let is_healthy = |pod: &Pod| {
+            !pod.is_deleting() && !pod.is_suspected && (pod.is_ready() || skiff_types::bug!("unready_pods_are_healthy"))
         };
-        let healthy = pods.iter().filter(|p| is_healthy(p) && !granted.contains_key(&p.identity.key.name));
+        let healthy = pods.iter().filter(|pod| is_healthy(pod) && !granted.contains_key(&pod.identity.key.name));
         let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
 
-        let (expected, desired) = match expected_and_desired(c, budget, &pods) {
-            Ok(both) => both,
+        let (expected, desired) = match expected_and_desired(context, budget, &pods) {
+            Ok(counts) => counts,
             Err(ScaleError::Pending) => {
-                plan.requeue_at(after(c.now, QUERY_POLL));
+                plan.requeue_at(after(context.now, QUERY_POLL));
                 return plan;
             }
-            Err(ScaleError::Unavailable(why)) => {
+            Err(ScaleError::Unavailable(cause)) => {
                 // Fail safe: allow no disruptions.
                 let mut status = PodDisruptionBudgetStatus { disruptions_allowed: Some(0), ..old.clone() };
-                set_condition(c, budget, &mut status, ("False", "SyncFailed", why));
+                set_condition(context, budget, &mut status, ("False", "SyncFailed", cause));
                 plan.actions.extend(write(budget, old, status));
                 return plan;
             }
@@ -86,13 +86,13 @@ impl Controller for Disruption {
             desired_healthy: Some(desired),
             expected_pods: Some(expected),
             disruptions_allowed: Some(allowed),
-            disrupted_pods: Some(granted).filter(|g| !g.is_empty()),
+            disrupted_pods: Some(granted).filter(|granted| !granted.is_empty()),
             ..old.clone()
         };
 
         let (condition_status, reason) =
             if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-        set_condition(c, budget, &mut status, (condition_status, reason, String::new()));
+        set_condition(context, budget, &mut status, (condition_status, reason, String::new()));
         plan.actions.extend(write(budget, old, status));
         plan
     }
@@ -121,37 +121,42 @@ fn resource() -> Resource {
 }
 
 /// The pods that a budget selects. Without a selector it selects none.
-fn selected(view: &View, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
-    let Some(typed) = budget.spec.as_ref().and_then(|s| s.selector.as_ref()) else { return Vec::new() };
+fn selected_pods(view: &View, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
+    let Some(typed) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { return Vec::new() };
     let selector = owned::selector(typed);
     let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
-    let counts = |p: &&Arc<Pod>| owned::matches(&selector, Some(&p.labels)) && !p.is_finished();
+    let is_counted = |pod: &&Arc<Pod>| owned::matches(&selector, Some(&pod.labels)) && !pod.is_finished();
     match typed.match_labels.as_ref().filter(|labels| !labels.is_empty()) {
-        Some(labels) => view.pods_labelled(namespace, labels).map(|(_, pod)| pod).filter(counts).cloned().collect(),
-        None => view.pods.namespace(namespace).map(|(_, pod)| pod).filter(counts).cloned().collect(),
+        Some(labels) => view.pods_labelled(namespace, labels).map(|(_, pod)| pod).filter(is_counted).cloned().collect(),
+        None => view.pods.namespace(namespace).map(|(_, pod)| pod).filter(is_counted).cloned().collect(),
     }
 }
 
 type Granted = BTreeMap<String, k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>;
 
 /// Granted evictions that have not been observed yet.
-fn still_granted(c: &Context<'_>, old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], plan: &mut Plan) -> Granted {
+fn still_granted(
+    context: &Context<'_>,
+    old: &PodDisruptionBudgetStatus,
+    pods: &[Arc<Pod>],
+    plan: &mut Plan,
+) -> Granted {
     let mut granted = old.disrupted_pods.clone().unwrap_or_default();
     granted.retain(|name, since| {
-        let pod = pods.iter().find(|p| p.identity.key.name == *name);
+        let pod = pods.iter().find(|pod| pod.identity.key.name == *name);
         let until = after(since.0, EVICTION_TIMEOUT);
-        let waits = pod.is_some_and(|p| !p.is_deleting()) && c.now < until;
-        if waits {
+        let is_pending = pod.is_some_and(|pod| !pod.is_deleting()) && context.now < until;
+        if is_pending {
             plan.requeue_at(until);
         }
-        waits
+        is_pending
     });
     granted
 }
 
 /// The expected number of pods and the desired number of healthy ones.
 fn expected_and_desired(
-    c: &Context<'_>,
+    context: &Context<'_>,
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
 ) -> Result<(i32, i32), ScaleError> {
@@ -162,18 +167,18 @@ fn expected_and_desired(
         i32::try_from(percent.saturating_mul(i64::from(total)).saturating_add(99) / 100).unwrap_or(i32::MAX)
     };
 
-    Ok(match (spec.and_then(|s| s.max_unavailable.as_ref()), spec.and_then(|s| s.min_available.as_ref())) {
+    Ok(match (spec.and_then(|spec| spec.max_unavailable.as_ref()), spec.and_then(|spec| spec.min_available.as_ref())) {
         (Some(max_unavailable), _) => {
-            let expected = scale::of(c.view, c.usage, pods)?;
+            let expected = scale::of(context.view, context.usage, pods)?;
             let unavailable = match max_unavailable {
-                IntOrString::Int(n) => *n,
+                IntOrString::Int(count) => *count,
                 IntOrString::String(percent) => share(percent, expected),
             };
             (expected, expected.saturating_sub(unavailable).max(0))
         }
         (None, Some(IntOrString::Int(least))) => (count, *least),
         (None, Some(IntOrString::String(percent))) => {
-            let expected = scale::of(c.view, c.usage, pods)?;
+            let expected = scale::of(context.view, context.usage, pods)?;
             (expected, share(percent, expected))
         }
         (None, None) => (count, 0),
@@ -190,20 +195,23 @@ fn depends_on_scale(budget: &PodDisruptionBudget) -> bool {
 pub fn queries(view: &View) -> impl Iterator<Item = HpaQuery> {
     let budgets = view.disruption_budgets.iter().filter(|(_, budget)| depends_on_scale(budget));
     budgets
-        .flat_map(|(_, budget)| selected(view, budget))
+        .flat_map(|(_, budget)| selected_pods(view, budget))
         .filter_map(|pod| scale::query(pod.identity.controller()?, &pod))
 }
 
 /// Sets the `DisruptionAllowed` condition from a status, reason and message.
 fn set_condition(
-    c: &Context<'_>,
+    context: &Context<'_>,
     budget: &PodDisruptionBudget,
     status: &mut PodDisruptionBudgetStatus,
     (status_value, reason, message): (&str, &str, String),
 ) {
     let conditions = status.conditions.get_or_insert_default();
-    let old = conditions.iter_mut().find(|o| o.type_ == "DisruptionAllowed");
-    let since = old.as_ref().filter(|o| o.status == status_value).map(|o| o.last_transition_time.clone());
+    let old = conditions.iter_mut().find(|condition| condition.type_ == "DisruptionAllowed");
+    let since = old
+        .as_ref()
+        .filter(|condition| condition.status == status_value)
+        .map(|condition| condition.last_transition_time.clone());
 
     let new = Condition {
         type_: "DisruptionAllowed".into(),
@@ -211,7 +219,7 @@ fn set_condition(
         reason: reason.into(),
         message,
         observed_generation: budget.metadata.generation,
-        last_transition_time: since.unwrap_or_else(|| time(c.now)),
+        last_transition_time: since.unwrap_or_else(|| time(context.now)),
     };
     match old {
         Some(old) => *old = new,

@@ -25,10 +25,12 @@ pub fn query(owner: &Owner, pod: &Pod) -> Option<HpaQuery> {
     let (group, _) = split_api_version(&owner.api_version);
     let is_known =
         matches!((group, &*owner.kind), ("apps", "ReplicaSet" | "StatefulSet") | ("", "ReplicationController"));
-    let of =
+    let query_for =
         || Reference { api_version: owner.api_version.clone(), kind: owner.kind.clone(), name: owner.name.clone() };
-    (!is_known)
-        .then(|| HpaQuery { namespace: pod.identity.key.namespace.clone(), target: QueryTarget::Scale { of: of() } })
+    (!is_known).then(|| HpaQuery {
+        namespace: pod.identity.key.namespace.clone(),
+        target: QueryTarget::Scale { of: query_for() },
+    })
 }
 
 /// The total desired replicas of these pods' owners. A pod without an owner counts as one.
@@ -50,7 +52,9 @@ pub fn of(view: &View, usage: &ClusterUsage, pods: &[Arc<Pod>]) -> Result<i32, S
         };
 
         match found {
-            Some((uid, size)) => drop(sizes.insert(uid, size)),
+            Some((uid, size)) => {
+                sizes.insert(uid, size);
+            }
             None => unowned += 1,
         }
     }
@@ -62,8 +66,8 @@ fn queried_scale(usage: &ClusterUsage, owner: &Owner, query: &HpaQuery) -> Resul
         None => Err(ScaleError::Pending),
         Some(Ok(QueryResponse::Scale { replicas, .. })) => Ok(*replicas),
         Some(result) => {
-            let why = result.err().unwrap_or("it has no scale subresource");
-            Err(ScaleError::Unavailable(format!("failed to get the scale of {} {:?}: {why}", owner.kind, owner.name)))
+            let cause = result.err().unwrap_or("it has no scale subresource");
+            Err(ScaleError::Unavailable(format!("failed to get the scale of {} {:?}: {cause}", owner.kind, owner.name)))
         }
     }
 }
@@ -75,10 +79,11 @@ fn size(view: &View, owner: &Owner) -> Option<(String, i32)> {
         "ReplicaSet" => {
             let set = view.replica_sets.get(&identity.key)?;
             // A Deployment's ReplicaSets change during a rollout, so use the Deployment's scale.
-            let deployment = identity.controller().filter(|o| o.kind == "Deployment");
-            if let Some(deployment) = deployment.and_then(|o| view.deployments.get(&view.identity(&o.uid)?.key)) {
+            let deployment = identity.controller().filter(|owner| owner.kind == "Deployment");
+            if let Some(deployment) = deployment.and_then(|owner| view.deployments.get(&view.identity(&owner.uid)?.key))
+            {
                 let uid = deployment.metadata.uid.clone().unwrap_or_default();
-                return Some((uid, deployment.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)));
+                return Some((uid, deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)));
             }
             set.replicas
         }

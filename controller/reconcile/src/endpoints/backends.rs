@@ -23,49 +23,54 @@ pub(super) struct Backend {
     pub terminating: bool,
 }
 
-pub(super) fn select_backends(c: &Context<'_>, service: &Service) -> Vec<Backend> {
-    let publish_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses) == Some(true);
-    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::PUBLISH_UNREADY));
-    let publish_unready = annotation.is_some_and(|value| value == "true");
+pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<Backend> {
+    let publishes_all = service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true);
+    let annotation = service
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(skiff_types::keys::PUBLISH_UNREADY));
+    let publishes_unready = annotation.is_some_and(|value| value == "true");
 
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
-    let selector = service.spec.as_ref().and_then(|s| s.selector.clone()).unwrap_or_default();
-    let candidates: Vec<_> = (c.view.pods_labelled(namespace, &selector))
-        .filter(|(_, p)| p.ip.is_some() && !p.is_finished())
-        .map(|(_, p)| p.clone())
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default();
+    let candidates: Vec<_> = (context.view.pods_labelled(namespace, &selector))
+        .filter(|(_, pod)| pod.ip.is_some() && !pod.is_finished())
+        .map(|(_, pod)| pod.clone())
         .collect();
 
     // The pod was ready when its node last reported it.
     let was_ready = |pod: &Pod| pod.is_ready() || pods::unready_reason(pod) == Some(nodes::NODE_LOST);
-    let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(c, pod);
-    let keep_lost = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
+    let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(context, pod);
+    let keeps_lost = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
 
     let backend = |pod: Arc<Pod>| {
-        let takes_traffic = bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (keep_lost && was_ready(&pod));
-        let is_published = takes_traffic || (publish_unready && !is_down(c, &pod));
-        let terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
+        let takes_traffic = bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (keeps_lost && was_ready(&pod));
+        let is_published = takes_traffic || (publishes_unready && !is_down(context, &pod));
+        let is_terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
         // An endpoint that is `serving` but neither ready nor terminating gets no traffic and keeps its own DNS name.
-        let keeps_name = pod.is_ready() && !terminating && hostname(service, &pod).is_some();
+        let keeps_name = pod.is_ready() && !is_terminating && hostname(service, &pod).is_some();
 
-        let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
+        let node = pod.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
         let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
-        let ready = publish_all || (is_published && !terminating);
-        Backend { zone, ready, serving: takes_traffic || keeps_name, terminating, pod }
+        let is_ready = publishes_all || (is_published && !is_terminating);
+        Backend { zone, ready: is_ready, serving: takes_traffic || keeps_name, terminating: is_terminating, pod }
     };
     candidates.into_iter().map(backend).collect()
 }
 
 /// Whether the pod's node has probably failed, or has stopped the pod because its fencing lease expired.
-fn is_down(c: &Context<'_>, pod: &Pod) -> bool {
-    let is_fenced = pod.lease == Lease::Armed && pod.node.as_deref().is_some_and(|node| c.liveness.has_lapsed(node));
-    pods::is_suspected(c, pod) || is_fenced
+fn is_down(context: &Context<'_>, pod: &Pod) -> bool {
+    let is_fenced =
+        pod.lease == Lease::Armed && pod.node.as_deref().is_some_and(|node| context.liveness.has_lapsed(node));
+    pods::is_suspected(context, pod) || is_fenced
 }
 
 /// The Service's IP families. Never empty.
 pub(super) fn families(service: &Service) -> Vec<&'static str> {
     match service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref()) {
         None | Some([]) => vec!["IPv4"],
-        Some(all) => all.iter().map(|family| if family == "IPv6" { "IPv6" } else { "IPv4" }).collect(),
+        Some(families) => families.iter().map(|family| if family == "IPv6" { "IPv6" } else { "IPv4" }).collect(),
     }
 }
 
@@ -75,26 +80,42 @@ pub(super) fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
         _ if bug!("target_port_ignored") => Some(port.port),
         None => Some(port.port),
         Some(IntOrString::Int(0)) => Some(port.port),
-        Some(IntOrString::Int(n)) => Some(*n),
+        Some(IntOrString::Int(number)) => Some(*number),
         Some(IntOrString::String(name)) => {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let sidecars = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-            let mut ports = pod.spec.containers.iter().chain(sidecars).flat_map(|c| &c.ports);
+            let sidecars = pod
+                .spec
+                .init_containers
+                .iter()
+                .filter(|container| container.restart_policy.as_deref() == Some("Always"));
+            let mut ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
             ports
-                .find(|p| p.name.as_deref() == Some(name) && p.protocol.as_deref().unwrap_or("TCP") == protocol)
-                .map(|p| p.container_port)
+                .find(|port| {
+                    port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
+                })
+                .map(|port| port.container_port)
         }
     }
 }
 
-/// (name, protocol, number, application protocol): pods with equal ports share a slice.
-pub(super) type Ports = Vec<(Option<String>, String, i32, Option<String>)>;
+/// A Service port, resolved for one pod.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ResolvedPort {
+    pub name: Option<String>,
+    pub protocol: String,
+    pub number: i32,
+    pub app_protocol: Option<String>,
+}
+
+/// Pods with equal ports share a slice.
+pub(super) type Ports = Vec<ResolvedPort>;
 
 pub(super) fn ports_of(service: &Service, pod: &Pod) -> Ports {
-    let ports = service.spec.as_ref().and_then(|s| s.ports.as_ref());
-    let resolve = |p: &ServicePort| {
-        let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());
-        target_port(p, pod).map(|n| (p.name.clone(), protocol, n, p.app_protocol.clone()))
+    let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
+    let resolve = |port: &ServicePort| {
+        let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
+        let number = target_port(port, pod)?;
+        Some(ResolvedPort { name: port.name.clone(), protocol, number, app_protocol: port.app_protocol.clone() })
     };
     ports.into_iter().flatten().filter_map(resolve).collect()
 }
@@ -115,7 +136,7 @@ pub(super) fn changed_at(pod: &Pod) -> Option<Timestamp> {
 }
 
 pub(super) fn created_at(service: &Service) -> Option<Timestamp> {
-    service.metadata.creation_timestamp.as_ref().map(|t| t.0)
+    service.metadata.creation_timestamp.as_ref().map(|time| time.0)
 }
 
 /// The pod's DNS hostname under this Service.

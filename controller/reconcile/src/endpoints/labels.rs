@@ -44,5 +44,5 @@ pub(super) fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
         Some(at) => annotations.insert(TRIGGER.into(), skiff_types::meta::format_time(at)),
         None => annotations.remove(TRIGGER),
     };
-    meta.annotations = Some(annotations).filter(|a| !a.is_empty());
+    meta.annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
 }

@@ -1,6 +1,6 @@
 //! Creates and updates a Service's legacy `v1` Endpoints object from its pods.
 
-use super::backends::{Backend, Ports, changed_at, created_at, families, hostname, ports_of, reference};
+use super::backends::{Backend, Ports, ResolvedPort, changed_at, created_at, families, hostname, ports_of, reference};
 use super::{HEADLESS, LEGACY_MANAGED_BY, legacy, set_trigger};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
@@ -16,7 +16,7 @@ pub(super) fn is_ours(endpoints: &Packed<Endpoints>) -> bool {
 fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSubset>> {
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let first = families(service)[0];
-    for backend in backends.iter().filter(|o| !o.terminating) {
+    for backend in backends.iter().filter(|backend| !backend.terminating) {
         let Some(ip) = backend.pod.ip_of(first) else { continue };
         let address = EndpointAddress {
             ip: ip.to_owned(),
@@ -28,9 +28,13 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
         if backend.ready { ready.push(address) } else { not_ready.push(address) }
     }
 
-    let list = |v: Vec<EndpointAddress>| Some(v).filter(|v| !v.is_empty());
-    let port =
-        |(name, protocol, port, app_protocol)| EndpointPort { name, protocol: Some(protocol), port, app_protocol };
+    let list = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
+    let port = |port: ResolvedPort| EndpointPort {
+        name: port.name,
+        protocol: Some(port.protocol),
+        port: port.number,
+        app_protocol: port.app_protocol,
+    };
     let subsets = groups.into_iter().map(|(ports, (ready, not_ready))| EndpointSubset {
         addresses: list(ready),
         not_ready_addresses: list(not_ready),
@@ -42,13 +46,15 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
 /// Whether the pod is already listed with its current readiness.
 fn is_listed(endpoints: &Endpoints, backend: &Backend) -> bool {
     let subsets = endpoints.subsets.iter().flatten();
-    let addresses = subsets.flat_map(|s| if backend.ready { &s.addresses } else { &s.not_ready_addresses }).flatten();
+    let addresses = subsets
+        .flat_map(|subset| if backend.ready { &subset.addresses } else { &subset.not_ready_addresses })
+        .flatten();
     let uid = Some(backend.pod.identity.uid.as_str());
-    addresses.into_iter().any(|a| a.target_ref.as_ref().is_some_and(|target| target.uid.as_deref() == uid))
+    addresses.into_iter().any(|address| address.target_ref.as_ref().is_some_and(|target| target.uid.as_deref() == uid))
 }
 
-pub(super) fn legacy_for(c: &Context<'_>, key: &Key, service: &Service, backends: &[Backend], plan: &mut Plan) {
-    let existing = c.view.endpoints.get(key);
+pub(super) fn legacy_for(context: &Context<'_>, key: &Key, service: &Service, backends: &[Backend], plan: &mut Plan) {
+    let existing = context.view.endpoints.get(key);
     // The Endpoints are managed manually.
     if existing.is_some_and(|existing| !is_ours(existing)) {
         return;

@@ -27,7 +27,7 @@ pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action
     // Most Services are too small to be worth decoding their slices.
     let may_exceed = ports * slices.len() * SLICE_ENDPOINTS_MAX > ENDPOINT_ENTRIES_MAX;
     let message = match excess(ports, count(&spec.external_ips), count(&spec.load_balancer_source_ranges)) {
-        Some(why) => format!("nodes ignore the list that exceeds its limit: {why}"),
+        Some(excess) => format!("nodes ignore the list that exceeds its limit: {excess}"),
         None if may_exceed && has_too_many_endpoints() => {
             format!(
                 "there are too many endpoints for {ports} ports, so each port uses only some of them; split the Service"

@@ -34,7 +34,7 @@ impl Controller for Mirrors {
         if change.resource.plural != "endpointslices" {
             return vec![change.key.clone()];
         }
-        let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|it| it.owners.iter());
+        let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|identity| identity.owners.iter());
         let of_endpoints = owners.filter(|owner| owner.kind == "Endpoints");
         let mut keys: Vec<_> = of_endpoints.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
         keys.dedup();
@@ -45,14 +45,18 @@ impl Controller for Mirrors {
         view.endpoints.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let slices = c.view.slices_of(key).into_iter();
-        let managed = slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
+        let slices = context.view.slices_of(key).into_iter();
+        let managed = slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER));
         let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
-        match endpoints_to_mirror(c.view, key) {
+        match endpoints_to_mirror(context.view, key) {
             Some(endpoints) => slice_set(&endpoints, key).reconcile(contents(&endpoints), &existing, &mut plan),
-            None => existing.iter().for_each(|slice| plan.push(delete(super::slices(), &slice.metadata))),
+            None => {
+                for slice in &existing {
+                    plan.push(delete(super::slices(), &slice.metadata));
+                }
+            }
         }
         plan
     }
@@ -66,8 +70,9 @@ fn endpoints_to_mirror(view: &View, key: &Key) -> Option<Endpoints> {
         return None;
     }
     let endpoints = packed.read();
-    let elects = endpoints.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ELECTION));
-    (!elects).then_some(endpoints)
+    let is_election_lock =
+        endpoints.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(ELECTION));
+    (!is_election_lock).then_some(endpoints)
 }
 
 fn slice_set(endpoints: &Endpoints, key: &Key) -> SliceSet {
@@ -78,10 +83,10 @@ fn slice_set(endpoints: &Endpoints, key: &Key) -> SliceSet {
     SliceSet { owner, namespace: endpoints.metadata.namespace.clone(), labels, trigger: None }
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
     Endpoint {
         addresses: vec![address.ip.clone()],
-        conditions: Some(EndpointConditions { ready: Some(ready), ..Default::default() }),
+        conditions: Some(EndpointConditions { ready: Some(is_ready), ..Default::default() }),
         hostname: address.hostname.clone(),
         node_name: address.node_name.clone(),
         target_ref: address.target_ref.clone(),
@@ -91,10 +96,10 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
 
 /// One slice per subset and IP family.
 fn contents(endpoints: &Endpoints) -> Vec<SliceContent> {
-    endpoints.subsets.iter().flatten().flat_map(of_subset).collect()
+    endpoints.subsets.iter().flatten().flat_map(subset_slices).collect()
 }
 
-fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
+fn subset_slices(subset: &EndpointSubset) -> Vec<SliceContent> {
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
     let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
 
@@ -121,7 +126,7 @@ fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
         ports: (!ports.is_empty()).then(|| ports.clone()),
         endpoints: Some(endpoints),
     };
-    [("IPv4", ipv4), ("IPv6", ipv6)].into_iter().filter(|(_, all)| !all.is_empty()).map(content).collect()
+    [("IPv4", ipv4), ("IPv6", ipv6)].into_iter().filter(|(_, endpoints)| !endpoints.is_empty()).map(content).collect()
 }
 
 #[cfg(test)]

@@ -45,13 +45,19 @@ impl Controller for ServiceEndpoints {
             "pods" => {
                 let now = view.pods.get(&change.key).map(|pod| &*pod.labels);
                 let before = change.labels_before.as_deref().filter(|_| !skiff_types::bug!("old_labels_forgotten"));
-                let fits = |s: &Service| selects(s, now) || selects(s, before);
-                view.services.namespace(namespace).filter(|(_, s)| fits(s)).map(|(k, _)| k.clone()).collect()
+                let is_affected = |service: &Service| selects(service, now) || selects(service, before);
+                view.services
+                    .namespace(namespace)
+                    .filter(|(_, service)| is_affected(service))
+                    .map(|(key, _)| key.clone())
+                    .collect()
             }
             "endpointslices" => {
                 let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
-                let mut keys: Vec<_> =
-                    owners.filter(|o| o.kind == "Service").map(|o| Key::new(namespace, &o.name)).collect();
+                let mut keys: Vec<_> = owners
+                    .filter(|owner| owner.kind == "Service")
+                    .map(|owner| Key::new(namespace, &owner.name))
+                    .collect();
                 keys.dedup();
                 keys
             }
@@ -60,7 +66,9 @@ impl Controller for ServiceEndpoints {
                 let mut keys = Vec::new();
                 for (pod_key, pod) in view.pods_on(&change.key.name) {
                     let services = view.services.namespace(&pod_key.namespace);
-                    keys.extend(services.filter(|(_, s)| selects(s, Some(&pod.labels))).map(|(k, _)| k.clone()));
+                    keys.extend(
+                        services.filter(|(_, service)| selects(service, Some(&pod.labels))).map(|(key, _)| key.clone()),
+                    );
                 }
                 keys.sort();
                 keys.dedup();
@@ -71,36 +79,36 @@ impl Controller for ServiceEndpoints {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.services.iter().map(|(k, _)| k.clone()).collect()
+        view.services.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let slices_of = c.view.slices_of(key).into_iter();
-        let managed = slices_of.filter(|s| s.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
+        let slices_of = context.view.slices_of(key).into_iter();
+        let managed = slices_of.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER));
         let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
 
-        let service = c.view.services.get(key).filter(|s| s.metadata.deletion_timestamp.is_none());
+        let service = context.view.services.get(key).filter(|service| service.metadata.deletion_timestamp.is_none());
         let Some(service) = service else {
             for slice in &existing {
                 plan.push(delete(slices(), &slice.metadata));
             }
-            if let Some(old) = c.view.endpoints.get(key).filter(|e| is_ours(e)) {
+            if let Some(old) = context.view.endpoints.get(key).filter(|endpoints| is_ours(endpoints)) {
                 plan.push(delete(legacy(), &old.read().metadata));
             }
             return plan;
         };
 
         let spec = service.spec.clone().unwrap_or_default();
-        plan.actions.extend(limits::event(c.view, key, &spec));
-        let has_selector = spec.selector.as_ref().is_some_and(|s| !s.is_empty());
+        plan.actions.extend(limits::event(context.view, key, &spec));
+        let has_selector = spec.selector.as_ref().is_some_and(|selector| !selector.is_empty());
         if !has_selector || spec.type_.as_deref() == Some("ExternalName") {
             return plan;
         }
 
-        let chosen = select_backends(c, service);
+        let chosen = select_backends(context, service);
         slices_for(service, &chosen, &existing, &mut plan);
-        legacy_for(c, key, service, &chosen, &mut plan);
+        legacy_for(context, key, service, &chosen, &mut plan);
         plan
     }
 }

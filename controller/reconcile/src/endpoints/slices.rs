@@ -55,11 +55,11 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
     for (ports, members) in groups {
         let ports: Vec<_> = ports
             .into_iter()
-            .map(|(name, protocol, port, app)| EndpointPort {
-                name: Some(name.unwrap_or_default()),
-                protocol: Some(protocol),
-                port: Some(port),
-                app_protocol: app,
+            .map(|port| EndpointPort {
+                name: Some(port.name.unwrap_or_default()),
+                protocol: Some(port.protocol),
+                port: Some(port.number),
+                app_protocol: port.app_protocol,
             })
             .collect();
 
@@ -84,11 +84,11 @@ pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[En
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
-    if service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None") {
+    if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.into(), String::new());
     }
 
-    let known: Vec<&Endpoint> = existing.iter().flat_map(|s| s.endpoints.iter().flatten()).collect();
+    let known: Vec<&Endpoint> = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten()).collect();
     let changed_pods = backends.iter().filter(|backend| !known.contains(&&endpoint(service, backend, families[0])));
     let creation = existing.is_empty().then(|| created_at(service)).flatten();
     let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
@@ -104,7 +104,10 @@ impl SliceSet {
         let mut free: Vec<_> = existing.iter().collect();
         let mut rest = Vec::new();
         for content in wanted {
-            match free.iter().position(|s| s.ports == content.ports && s.address_type == content.address_type) {
+            match free
+                .iter()
+                .position(|slice| slice.ports == content.ports && slice.address_type == content.address_type)
+            {
                 Some(at) => self.update(free.remove(at), content, plan),
                 None => rest.push(content),
             }

@@ -31,12 +31,12 @@ pub struct CertificateRequest {
 }
 
 impl CertificateRequest {
-    fn add(&mut self, (by, kind): (&Identity, &'static str), host: &str, owners: &Owners<'_>) {
-        if self.notes.iter().all(|note| note.uid != by.uid) {
-            self.notes.push(EventNote::warning(by, kind, "CertificateFailed", String::new()));
+    fn add(&mut self, (requester, kind): (&Identity, &'static str), host: &str, owners: &Owners<'_>) {
+        if self.notes.iter().all(|note| note.uid != requester.uid) {
+            self.notes.push(EventNote::warning(requester, kind, "CertificateFailed", String::new()));
         }
         self.hosts.insert(host.into());
-        self.rejection = self.rejection.take().or_else(|| check_host(host, &by.key.namespace, owners));
+        self.rejection = self.rejection.take().or_else(|| check_host(host, &requester.key.namespace, owners));
     }
 }
 
@@ -78,7 +78,7 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
     let (owners, _) = claims::resolve_owners(claims);
 
     for (key, ingress) in requesting {
-        let Some(by) = view.identity_at(&claims::ingresses(), key) else { continue };
+        let Some(requester) = view.identity_at(&claims::ingresses(), key) else { continue };
         // Only the first entry without hosts is served.
         let mut all_hosts = Some(claims::hosts(ingress));
         for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
@@ -88,18 +88,20 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
             };
             let request =
                 requests.entry(Key::new(&key.namespace, tls.secret_name.clone().unwrap_or_default())).or_default();
-            hosts.into_iter().for_each(|host| request.add((by, "Ingress"), host, &owners));
+            for host in hosts {
+                request.add((requester, "Ingress"), host, &owners);
+            }
             request.is_premature |= ingresses::status_addresses(ingress).is_empty();
         }
         if skiff_objects::ingress::secrets(ingress).next().is_none() {
-            requests.entry(Key::new(&key.namespace, "")).or_default().add((by, "Ingress"), "", &owners);
+            requests.entry(Key::new(&key.namespace, "")).or_default().add((requester, "Ingress"), "", &owners);
         }
     }
 
     let has_http = gateways.iter().flat_map(Gateway::served).any(|listener| listener.protocol == Protocol::Http);
     let has_http = has_http || view.served_ingresses().next().is_some();
     for gateway in gateways.iter().filter(|gateway| wants_acme(&gateway.object.json)) {
-        of_gateway(&mut requests, gateway, &owners, has_http);
+        add_gateway_requests(&mut requests, gateway, &owners, has_http);
     }
 
     for (_, request) in requests.iter_mut().filter(|(key, _)| key.name.is_empty()) {
@@ -108,9 +110,14 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
     requests
 }
 
-fn of_gateway(all: &mut BTreeMap<Key, CertificateRequest>, gateway: &Gateway<'_>, owners: &Owners<'_>, has_http: bool) {
-    let by = &*gateway.object.identity;
-    let own = gateway.object.identity.key.namespace.as_str();
+fn add_gateway_requests(
+    requests: &mut BTreeMap<Key, CertificateRequest>,
+    gateway: &Gateway<'_>,
+    owners: &Owners<'_>,
+    has_http: bool,
+) {
+    let requester = &*gateway.object.identity;
+    let own_namespace = gateway.object.identity.key.namespace.as_str();
     let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
     for listener in &gateway.listeners {
         let Some(served) = listener.served.as_ref().ok().filter(|listener| listener.protocol.terminates_tls()) else {
@@ -118,9 +125,13 @@ fn of_gateway(all: &mut BTreeMap<Key, CertificateRequest>, gateway: &Gateway<'_>
         };
         // A ReferenceGrant allows reading, not writing.
         let secret = &listener.spec["tls"]["certificateRefs"][0];
-        let name = if secret["namespace"].as_str().unwrap_or(own) == own { str_at(secret, &["name"]) } else { "" };
-        let request = all.entry(Key::new(own, name)).or_default();
-        request.add((by, gateway.kind()), &served.host, owners);
+        let name = if secret["namespace"].as_str().unwrap_or(own_namespace) == own_namespace {
+            str_at(secret, &["name"])
+        } else {
+            ""
+        };
+        let request = requests.entry(Key::new(own_namespace, name)).or_default();
+        request.add((requester, gateway.kind()), &served.host, owners);
         request.is_premature |= is_unseen && gateway.served().any(|listener| listener.protocol == Protocol::Http);
         if !has_http {
             request.rejection = Some("the ACME CA validates on port 80; add an HTTP listener on that port".into());

@@ -69,36 +69,36 @@ impl Controller for LoadBalancers {
         vec![all_ports()]
     }
 
-    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
         // This server is more likely to be isolated than all those nodes to be down.
-        if c.liveness.is_partitioned() {
+        if context.liveness.is_partitioned() {
             return plan;
         }
 
-        pools::plan(c, &mut plan);
-        plan.actions.extend(c.view.services.values().filter_map(|service| release(c.view, service)));
-        plan.actions.extend(external_ips::events(c.view));
-        if !c.view.services.values().any(|service| is_node_load_balancer(c.view, service)) {
+        pools::plan(context, &mut plan);
+        plan.actions.extend(context.view.services.values().filter_map(|service| release(context.view, service)));
+        plan.actions.extend(external_ips::events(context.view));
+        if !context.view.services.values().any(|service| is_node_load_balancer(context.view, service)) {
             return plan;
         }
 
-        let nodes = serving_nodes(c);
-        let all_addresses = with_virtual_ip(c, nodes.iter().cloned());
-        for (key, service, granted) in grants(c.view, gateway::ports(c.view)).services {
+        let nodes = serving_nodes(context);
+        let all_addresses = with_virtual_ip(context, nodes.iter().cloned());
+        for (key, service, granted) in grants(context.view, gateway::ports(context.view)).services {
             // The holder of the virtual IP may have none of the Service's pods.
             let nodes = if is_local(service) { &nodes } else { &all_addresses };
             let wanted = match granted {
-                Ok(()) => match places(c.view, key, service, nodes) {
+                Ok(()) => match places(context.view, key, service, nodes) {
                     // The status records port ownership, so a brief lack of eligible nodes must not clear it.
-                    none if none.is_empty() => previous_ingress_points(c.view, service),
+                    points if points.is_empty() => previous_ingress_points(context.view, service),
                     places => places,
                 },
                 Err(taken) => {
-                    let identity = c.view.identity_at(&Resource::new("", "v1", "services"), key);
+                    let identity = context.view.identity_at(&Resource::new("", "v1", "services"), key);
                     let message = format!("{taken}; the Service stays pending until the port is free or you change it");
                     let note = identity.map(|identity| EventNote::warning(identity, "Service", "PortTaken", message));
-                    plan.actions.extend(note.and_then(|note| note.once(c.view)));
+                    plan.actions.extend(note.and_then(|note| note.once(context.view)));
                     Vec::new()
                 }
             };
@@ -136,11 +136,11 @@ fn release(view: &View, service: &Service) -> Option<Action> {
 fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node>)]) -> Vec<LoadBalancerIngress> {
     let with_pods = is_local(service).then(|| nodes_with_pods(view, key));
     let has_pods = |node: &Node| {
-        with_pods.as_ref().is_none_or(|with| node.metadata.name.as_ref().is_some_and(|name| with.contains(name)))
+        with_pods.as_ref().is_none_or(|nodes| node.metadata.name.as_ref().is_some_and(|name| nodes.contains(name)))
     };
     let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
     let has_family =
-        |ip: &str| families.is_none_or(|all| all.iter().any(|family| (family == "IPv6") == ip.contains(':')));
+        |ip: &str| families.is_none_or(|families| families.iter().any(|family| (family == "IPv6") == ip.contains(':')));
     let fitting = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
     let place = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
         hostname: None,

@@ -12,7 +12,7 @@ pub struct Claim<'a> {
     pub host: &'a str,
     pub since: i64,
     pub kind: &'static str,
-    pub by: &'a Identity,
+    pub claimant: &'a Identity,
     /// None for an Ingress, which uses the Ingress ports.
     pub port: Option<u16>,
     share_with: &'a str,
@@ -20,12 +20,16 @@ pub struct Claim<'a> {
 
 /// Applies the ownership rule. Returns the owners, and each rejected claim with the namespace that owns its host.
 pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
-    claims.sort_by_key(|Claim { since, by, .. }| (*since, by.key.clone()));
+    claims.sort_by_key(|Claim { since, claimant, .. }| (*since, claimant.key.clone()));
     let mut owners = Owners::default();
     let rejected = claims.into_iter().filter_map(|claim| {
-        let Claim { host, by, port, share_with, .. } = claim;
-        let outcome =
-            owners.claim(HostClaim { host, namespace: &by.key.namespace, is_gateway: port.is_some(), share_with });
+        let Claim { host, claimant, port, share_with, .. } = claim;
+        let outcome = owners.claim(HostClaim {
+            host,
+            namespace: &claimant.key.namespace,
+            is_gateway: port.is_some(),
+            share_with,
+        });
         Some((claim, outcome.err()?))
     });
     let rejected = rejected.collect();
@@ -44,30 +48,30 @@ pub fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
 }
 
 pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
-    let mut all = Vec::new();
+    let mut claims = Vec::new();
     for (key, ingress) in view.served_ingresses() {
-        let Some(by) = view.identity_at(&ingresses(), key) else { continue };
+        let Some(claimant) = view.identity_at(&ingresses(), key) else { continue };
         let annotation = |key: &str| ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str);
         let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
         let times = ClaimTimes::new(created, annotation(CLAIMED_AT));
         let share_with = annotation(SHARE_WITH).unwrap_or_default();
 
         let hosts = hosts(ingress).into_iter();
-        all.extend(hosts.map(|host| Claim {
+        claims.extend(hosts.map(|host| Claim {
             host,
             since: times.since(host),
             kind: "Ingress",
-            by,
+            claimant,
             port: None,
             share_with,
         }));
     }
-    all
+    claims
 }
 
 /// A listener without a hostname claims the hosts of its routes.
 pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
-    let mut all = Vec::new();
+    let mut claims = Vec::new();
     for (gateway, listener) in
         gateways.iter().flat_map(|gateway| gateway.served().map(move |listener| (gateway, listener)))
     {
@@ -75,12 +79,18 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
             continue;
         }
 
-        let by = &*gateway.object.identity;
+        let claimant = &*gateway.object.identity;
         let port = listener.port;
-        let claim =
-            |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port), share_with: "" };
+        let claim = |host: &'a String, since| Claim {
+            host,
+            since,
+            kind: gateway.kind(),
+            claimant,
+            port: Some(port),
+            share_with: "",
+        };
         if !listener.host.is_empty() {
-            all.push(claim(&listener.host, listener.since));
+            claims.push(claim(&listener.host, listener.since));
             continue;
         }
 
@@ -89,9 +99,9 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
                 route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());
             for (at, host) in here.flat_map(|at| at.hosts.iter().map(move |host| (at, host))) {
                 let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
-                all.push(claim(host, if host.is_empty() { listener.since } else { since }));
+                claims.push(claim(host, if host.is_empty() { listener.since } else { since }));
             }
         }
     }
-    all
+    claims
 }

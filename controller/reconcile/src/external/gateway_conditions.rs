@@ -21,8 +21,8 @@ pub fn status_update(object: &Document, status: Value) -> Option<Action> {
     })
 }
 
-pub fn new_condition(kind: &str, is: bool, reason: &str, message: &str) -> Value {
-    json!({"type": kind, "status": if is { "True" } else { "False" }, "reason": reason, "message": message})
+pub fn new_condition(kind: &str, is_true: bool, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": if is_true { "True" } else { "False" }, "reason": reason, "message": message})
 }
 
 pub fn verdict_condition<T>(kind: &str, verdict: &Verdict<T>) -> Value {
@@ -32,17 +32,19 @@ pub fn verdict_condition<T>(kind: &str, verdict: &Verdict<T>) -> Value {
     }
 }
 
-/// Adds timestamps and generations to `own`, and retains conditions of other types from `before`.
-pub fn conditions(c: &Context<'_>, object: &Document, before: &Value, mut own: Vec<Value>) -> Vec<Value> {
+/// Adds timestamps and generations to `updated`, and retains conditions of other types from `before`.
+pub fn conditions(context: &Context<'_>, object: &Document, before: &Value, mut updated: Vec<Value>) -> Vec<Value> {
     let before = list_at(before, &["conditions"]);
-    for condition in &mut own {
-        let same = before.iter().find(|old| old["type"] == condition["type"] && old["status"] == condition["status"]);
+    for condition in &mut updated {
+        let unchanged =
+            before.iter().find(|old| old["type"] == condition["type"] && old["status"] == condition["status"]);
         condition["lastTransitionTime"] =
-            same.map_or_else(|| meta::format_time(c.now).into(), |old| old["lastTransitionTime"].clone());
+            unchanged.map_or_else(|| meta::format_time(context.now).into(), |old| old["lastTransitionTime"].clone());
         condition["observedGeneration"] = meta::generation(&object.json).into();
     }
-    own.iter()
-        .chain(before.iter().filter(|old| own.iter().all(|condition| condition["type"] != old["type"])))
+    updated
+        .iter()
+        .chain(before.iter().filter(|old| updated.iter().all(|condition| condition["type"] != old["type"])))
         .cloned()
         .collect()
 }

@@ -21,13 +21,13 @@ type Nodes = [(IpAddr, Report)];
 
 /// The address and report of each serving node. Ports taken by a pod's `hostPort` are removed, because that traffic
 /// never reaches the proxy.
-pub fn reports(c: &Context<'_>) -> Vec<(IpAddr, Report)> {
-    let serving = serving_nodes(c).into_iter().filter(|(_, node)| !ingress::ports(node).is_empty());
-    let reports = with_virtual_ip(c, serving).into_iter().filter_map(|(address, node)| {
+pub fn reports(context: &Context<'_>) -> Vec<(IpAddr, Report)> {
+    let serving = serving_nodes(context).into_iter().filter(|(_, node)| !ingress::ports(node).is_empty());
+    let reports = with_virtual_ip(context, serving).into_iter().filter_map(|(address, node)| {
         let mut report = Report::read(condition(node, ingress::READY)?.message.as_deref()?);
-        let pods = c.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
+        let pods = context.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
         for taken in pods.flat_map(|(_, pod)| host_ports(pod)) {
-            report.ports.retain(|own| (own.protocol(), i32::from(own.port)) != taken);
+            report.ports.retain(|listed| (listed.protocol(), i32::from(listed.port)) != taken);
         }
         // An invalid address would make every status write fail.
         Some((address.parse().ok()?, report))
@@ -40,25 +40,25 @@ fn host_ports(pod: &Pod) -> impl Iterator<Item = (&str, i32)> {
     ports.filter_map(|port| Some((port.protocol.as_deref().unwrap_or("TCP"), port.host_port?)))
 }
 
-/// `all` includes its ListenerSets.
-pub fn status(c: &Context<'_>, gateway: &Gateway<'_>, all: &[Gateway<'_>], nodes: &Nodes) -> Value {
+/// `gateways` includes its ListenerSets.
+pub fn status(context: &Context<'_>, gateway: &Gateway<'_>, gateways: &[Gateway<'_>], nodes: &Nodes) -> Value {
     let requested = &gateway.settings.addresses;
     let nodes: Vec<_> =
         nodes.iter().filter(|(ip, _)| requested.is_empty() || requested.contains(ip)).cloned().collect();
     let listeners: Vec<_> =
-        gateway.listeners.iter().map(|listener| listener_status(c, gateway, listener, &nodes)).collect();
+        gateway.listeners.iter().map(|listener| listener_status(context, gateway, listener, &nodes)).collect();
     let ports = gateway.listeners.iter().filter_map(|listener| on_nodes(listener, &nodes).0.ok()).collect();
     let addresses = addresses(&ports, &nodes);
 
-    let mut own = vec![accepted(gateway), verdict_condition("Programmed", &programmed(gateway, &addresses))];
+    let mut updated = vec![accepted(gateway), verdict_condition("Programmed", &programmed(gateway, &addresses))];
     let mut before = gateway.object.json["status"].clone();
     if gateway.is_set() {
-        return json!({"conditions": conditions(c, gateway.object, &before, own), "listeners": listeners});
+        return json!({"conditions": conditions(context, gateway.object, &before, updated), "listeners": listeners});
     }
 
-    own.push(verdict_condition("ResolvedRefs", &resolved(gateway, &nodes)));
+    updated.push(verdict_condition("ResolvedRefs", &resolved(gateway, &nodes)));
     if gateway.settings.allows_insecure() {
-        own.push(new_condition(
+        updated.push(new_condition(
             INSECURE_VALIDATION,
             true,
             "ConfigurationChanged",
@@ -69,11 +69,11 @@ pub fn status(c: &Context<'_>, gateway: &Gateway<'_>, all: &[Gateway<'_>], nodes
     }
 
     let addresses: Vec<_> = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
-    let conditions = conditions(c, gateway.object, &before, own);
+    let conditions = conditions(context, gateway.object, &before, updated);
     let mut status = json!({"addresses": addresses, "conditions": conditions, "listeners": listeners});
     // Older CRDs have neither field, and would prune this one from every write.
     if !gateway.object.json["spec"]["allowedListeners"].is_null() {
-        let sets = all.iter().filter(|other| other.is_set() && std::ptr::eq(other.gateway, gateway.object));
+        let sets = gateways.iter().filter(|other| other.is_set() && std::ptr::eq(other.gateway, gateway.object));
         status["attachedListenerSets"] = sets.filter(|set| has_listener(set)).count().into();
     }
     status
@@ -137,7 +137,7 @@ fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
     }
 }
 
-fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'_>, nodes: &Nodes) -> Value {
+fn listener_status(context: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'_>, nodes: &Nodes) -> Value {
     let name = &listener.spec["name"];
     let before = list_at(&gateway.object.json, &["status", "listeners"]);
     let before = before.iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
@@ -150,7 +150,7 @@ fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'
         _ => new_condition("Conflicted", false, "NoConflicts", ""),
     };
     let accepted = verdict_condition("Accepted", &listener.accepted());
-    let own = vec![
+    let updated = vec![
         accepted,
         verdict_condition("Programmed", &programmed),
         verdict_condition("ResolvedRefs", &resolved),
@@ -158,7 +158,7 @@ fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'
     ];
 
     let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-    let conditions = conditions(c, gateway.object, before, own);
+    let conditions = conditions(context, gateway.object, before, updated);
     json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
 }
 

@@ -54,25 +54,27 @@ impl Controller for Gateways {
         (!view.gateway_classes.is_empty()).then(all_gateways).into_iter().collect()
     }
 
-    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let (gateways, routes) = gateway::evaluate(c.view);
-        for (object, accepted) in gateway::classes(c.view) {
+        let (gateways, routes) = gateway::evaluate(context.view);
+        for (object, accepted) in gateway::classes(context.view) {
             let conditions =
-                conditions(c, object, &object.json["status"], vec![verdict_condition("Accepted", &accepted)]);
+                conditions(context, object, &object.json["status"], vec![verdict_condition("Accepted", &accepted)]);
             plan.actions.extend(status_update(object, json!({"conditions": conditions})));
         }
 
-        if !gateways.is_empty() && !c.liveness.is_partitioned() {
-            let nodes = gateway_programmed::reports(c);
-            let status = |gateway| gateway_programmed::status(c, gateway, &gateways, &nodes);
+        if !gateways.is_empty() && !context.liveness.is_partitioned() {
+            let nodes = gateway_programmed::reports(context);
+            let status = |gateway| gateway_programmed::status(context, gateway, &gateways, &nodes);
             plan.actions.extend(gateways.iter().filter_map(|gateway| status_update(gateway.object, status(gateway))));
-            plan.actions.extend(host_conflict_events(c.view, &gateways, &routes));
+            plan.actions.extend(host_conflict_events(context.view, &gateways, &routes));
         }
 
-        plan.actions.extend(routes.iter().filter_map(|route| status_update(route.object, route_status(c, route)?)));
-        let policies = c.view.backend_tls_policies.values();
-        plan.actions.extend(policies.filter_map(|policy| status_update(policy, policy_status(c, policy, &routes)?)));
+        plan.actions
+            .extend(routes.iter().filter_map(|route| status_update(route.object, route_status(context, route)?)));
+        let policies = context.view.backend_tls_policies.values();
+        plan.actions
+            .extend(policies.filter_map(|policy| status_update(policy, policy_status(context, policy, &routes)?)));
         plan
     }
 }
@@ -82,41 +84,43 @@ fn all_gateways() -> Key {
     Key::new("", "gateways")
 }
 
-/// Builds the per-parent or per-ancestor status list `field`. `own` holds each reference with its verdicts. Other
+/// Builds the per-parent or per-ancestor status list `field`. `verdicts` holds each reference with its verdicts. Other
 /// controllers' entries are retained. Returns None if ours are unchanged.
 fn parent_statuses(
-    c: &Context<'_>,
+    context: &Context<'_>,
     object: &Document,
     [field, reference]: [&str; 2],
-    own: Vec<(Value, [Verdict; 2])>,
+    verdicts: Vec<(Value, [Verdict; 2])>,
 ) -> Option<Value> {
     let before = list_at(&object.json["status"], &[field]).iter();
-    let (had, others): (Vec<_>, Vec<_>) = before.partition(|entry| entry["controllerName"] == CONTROLLER);
+    let (previous, others): (Vec<_>, Vec<_>) = before.partition(|entry| entry["controllerName"] == CONTROLLER);
 
-    let has = own.iter().map(|(above, [accepted, resolved])| {
-        let before = had.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
-        let own = vec![verdict_condition("Accepted", accepted), verdict_condition("ResolvedRefs", resolved)];
-        json!({reference: above, "controllerName": CONTROLLER, "conditions": conditions(c, object, before, own)})
+    let entries = verdicts.iter().map(|(above, [accepted, resolved])| {
+        let before = previous.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
+        let updated = vec![verdict_condition("Accepted", accepted), verdict_condition("ResolvedRefs", resolved)];
+        let updated = conditions(context, object, before, updated);
+        json!({reference: above, "controllerName": CONTROLLER, "conditions": updated})
     });
 
     let capacity = if field == "ancestors" { ANCESTORS_MAX.saturating_sub(others.len()) } else { usize::MAX };
-    let has: Vec<_> = has.take(capacity).collect();
-    has.iter().ne(had).then(|| json!({field: others.into_iter().chain(&has).collect::<Vec<_>>()}))
+    let entries: Vec<_> = entries.take(capacity).collect();
+    entries.iter().ne(previous).then(|| json!({field: others.into_iter().chain(&entries).collect::<Vec<_>>()}))
 }
 
-fn route_status(c: &Context<'_>, route: &Route<'_>) -> Option<Value> {
-    let own = route.parents.iter().map(|(parent, is)| ((*parent).clone(), [is.clone(), route.resolved.clone()]));
-    parent_statuses(c, route.object, ["parents", "parentRef"], own.collect())
+fn route_status(context: &Context<'_>, route: &Route<'_>) -> Option<Value> {
+    let verdicts =
+        route.parents.iter().map(|(parent, accepted)| ((*parent).clone(), [accepted.clone(), route.resolved.clone()]));
+    parent_statuses(context, route.object, ["parents", "parentRef"], verdicts.collect())
 }
 
 /// A policy has a status entry for each Gateway with a route to one of its Services.
-fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
+fn policy_status(context: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
     let mut ancestors = BTreeMap::<&Key, Verdict>::new();
     let mut resolved = Ok(());
-    let is_valid = policies::backend_tls(c.view, policy, &mut resolved).map(drop);
+    let is_valid = policies::backend_tls(context.view, policy, &mut resolved).map(drop);
 
     for (service, section) in policies::targets(policy) {
-        let holds = policies::check_effective(c.view, policy, &service, section);
+        let holds = policies::check_effective(context.view, policy, &service, section);
         for gateway in routes.iter().filter(|route| route.services.contains(&service)).flat_map(|route| &route.gateways)
         {
             let accepted = ancestors.entry(gateway).or_insert(Ok(()));
@@ -124,11 +128,11 @@ fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Op
         }
     }
 
-    let own = ancestors.into_iter().map(|(key, holds)| {
+    let verdicts = ancestors.into_iter().map(|(key, holds)| {
         let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
         (gateway, [holds.and(is_valid.clone()), resolved.clone()])
     });
-    parent_statuses(c, policy, ["ancestors", "ancestorRef"], own.collect())
+    parent_statuses(context, policy, ["ancestors", "ancestorRef"], verdicts.collect())
 }
 
 /// Warns the newer of an Ingress and a Gateway that claim the same host on the same port.
@@ -140,25 +144,26 @@ fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'
 
     let mut warned = BTreeSet::new();
     let mut actions = Vec::new();
-    let pairs =
-        covered(&named, &ingresses).into_iter().chain(covered(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
+    let pairs = overlapping_claims(&named, &ingresses)
+        .into_iter()
+        .chain(overlapping_claims(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
     for (gateway, ingress) in pairs {
         let (older, younger) = if gateway.since < ingress.since { (gateway, ingress) } else { (ingress, gateway) };
-        if warned.insert(&younger.by.uid) {
+        if warned.insert(&younger.claimant.uid) {
             let message = format!(
                 "the {} {} claimed {} first and receives its requests on the shared ports",
                 older.kind,
-                older.by.key,
+                older.claimant.key,
                 if older.host.is_empty() { "any host" } else { older.host }
             );
-            actions.extend(EventNote::warning(younger.by, younger.kind, "HostTaken", message).once(view));
+            actions.extend(EventNote::warning(younger.claimant, younger.kind, "HostTaken", message).once(view));
         }
     }
     actions
 }
 
 /// Pairs each claim with the oldest of `others` for its host, and for each wildcard over it.
-fn covered<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) -> Vec<(&'c Claim<'v>, &'c Claim<'v>)> {
+fn overlapping_claims<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) -> Vec<(&'c Claim<'v>, &'c Claim<'v>)> {
     let mut oldest = BTreeMap::new();
     for other in others {
         let known = oldest.entry(other.host).or_insert(other);

@@ -31,15 +31,15 @@ pub fn annotations<'i>(view: &View, namespace: &str, ingress: &'i Ingress) -> Ve
         value.split(',').map(str::trim).filter(|name| !name.is_empty()).all(|name| lookup.is_harmless(name))
     };
 
-    let all = ingress.metadata.annotations.iter().flatten().filter(|(_, value)| !value.trim().is_empty());
-    all.filter(|(key, value)| is_harmless(key, value)).map(|(key, _)| key.as_str()).collect()
+    let annotations = ingress.metadata.annotations.iter().flatten().filter(|(_, value)| !value.trim().is_empty());
+    annotations.filter(|(key, value)| is_harmless(key, value)).map(|(key, _)| key.as_str()).collect()
 }
 
 /// The settings of an Ingress, in which its harmless annotations count as ignored.
 pub fn settings(view: &View, namespace: &str, ingress: &Ingress) -> Settings {
     let harmless = annotations(view, namespace, ingress);
-    let all = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
-    let mut settings = Settings::new(namespace, all.filter(|(key, _)| !harmless.contains(key)));
+    let annotations = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    let mut settings = Settings::new(namespace, annotations.filter(|(key, _)| !harmless.contains(key)));
 
     let message = |key| {
         format!("annotation {key} is ignored: Skiff does not implement it, and found no access restriction in it")

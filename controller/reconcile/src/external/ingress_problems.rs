@@ -32,7 +32,9 @@ pub fn missing_class(view: &View, ingress: &Ingress) -> Option<Problem> {
             return is_ours.then(|| ("ControllerDisabled", message.into()));
         }
         Some(name) if view.ingress_classes.get(&Key::new("", name)).is_some() => return None,
-        None if annotations.any(|all| all.get(DEFAULT).is_some_and(|value| value == "true")) => return None,
+        None if annotations.any(|annotations| annotations.get(DEFAULT).is_some_and(|value| value == "true")) => {
+            return None;
+        }
         Some(name) => format!("IngressClass {:?} does not exist", name.chars().take(253).collect::<String>()),
         None => "the Ingress has no class and no IngressClass is the default".into(),
     };
@@ -50,10 +52,11 @@ pub fn of_served(view: &View, key: &Key, ingress: &Ingress) -> Vec<Problem> {
     let reports: Vec<_> = reports.collect::<BTreeSet<_>>().into_iter().map(Report::read).collect();
 
     let mut problems: Vec<Problem> =
-        settings.ignored.iter().take(IGNORED_MAX).map(|m| ("AnnotationIgnored", m.clone())).collect();
+        settings.ignored.iter().take(IGNORED_MAX).map(|message| ("AnnotationIgnored", message.clone())).collect();
     let mut add = |reason, messages: Vec<String>| {
-        problems
-            .extend(messages.into_iter().collect::<BTreeSet<_>>().into_iter().take(EVENTS_MAX).map(|m| (reason, m)));
+        problems.extend(
+            messages.into_iter().collect::<BTreeSet<_>>().into_iter().take(EVENTS_MAX).map(|message| (reason, message)),
+        );
     };
 
     add("RestrictionNotEnforced", settings.denial.iter().map(|denial| denial.message.clone()).collect());
@@ -114,7 +117,10 @@ fn backend(view: &View, namespace: &str, backend: &IngressBackend) -> Option<Str
             "has the type ExternalName; use a Service without a selector, and an EndpointSlice".into()
         }
         Some(spec) if spec.ports.iter().flatten().any(is_wanted) => return None,
-        Some(_) => format!("has no TCP port {}", port.number.map(|n| n.to_string()).or(port.name).unwrap_or_default()),
+        Some(_) => format!(
+            "has no TCP port {}",
+            port.number.map(|number| number.to_string()).or(port.name).unwrap_or_default()
+        ),
     };
     Some(format!("requests for Service {name:?} get 503, because it {problem}"))
 }

@@ -56,32 +56,35 @@ impl Controller for Ingresses {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        let own = view.ingresses.iter().filter(|(_, ingress)| {
+        let served = view.ingresses.iter().filter(|(_, ingress)| {
             view.is_served(ingress) || has_own_address(ingress) || missing_class(view, ingress).is_some()
         });
-        own.map(|(key, _)| key.clone()).collect()
+        served.map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let found = c.view.ingresses.get(key);
-        let Some((ingress, identity)) = found.zip(c.view.identity_at(&claims::ingresses(), key)) else { return plan };
-        if identity.deleting || c.liveness.is_partitioned() {
+        let found = context.view.ingresses.get(key);
+        let Some((ingress, identity)) = found.zip(context.view.identity_at(&claims::ingresses(), key)) else {
+            return plan;
+        };
+        if identity.deleting || context.liveness.is_partitioned() {
             return plan;
         }
-        let event = |(reason, message): Problem| EventNote::warning(identity, "Ingress", reason, message).once(c.view);
-        if !c.view.is_served(ingress) {
-            plan.actions.extend(missing_class(c.view, ingress).and_then(event));
+        let event =
+            |(reason, message): Problem| EventNote::warning(identity, "Ingress", reason, message).once(context.view);
+        if !context.view.is_served(ingress) {
+            plan.actions.extend(missing_class(context.view, ingress).and_then(event));
             plan.actions.extend(has_own_address(ingress).then(|| set_status(ingress, Vec::new())));
             return plan;
         }
-        let taken = grants(c.view, BTreeSet::new()).ingresses;
+        let taken = grants(context.view, BTreeSet::new()).ingresses;
         let is_taken = |port: &u16| taken.iter().any(|conflict| conflict.port.1 == i32::from(*port));
-        let nodes = serving_nodes(c)
+        let nodes = serving_nodes(context)
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
-        let wanted: Vec<_> = with_virtual_ip(c, nodes).into_iter().map(|(address, _)| address).collect();
-        plan.actions.extend(problems(c.view, key, ingress, &taken).into_iter().filter_map(event));
+        let wanted: Vec<_> = with_virtual_ip(context, nodes).into_iter().map(|(address, _)| address).collect();
+        plan.actions.extend(problems(context.view, key, ingress, &taken).into_iter().filter_map(event));
 
         // Any controller may take an Ingress without a class.
         let current = status_addresses(ingress);
@@ -116,7 +119,7 @@ pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortC
         .iter()
         .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
-    let hosts = rejected.iter().filter(|(claim, _)| *claim.by.key == *key).map(|(claim, owner)| {
+    let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, owner)| {
         let host = if claim.host.is_empty() { "any host" } else { claim.host };
         let message = format!(
             "{host} belongs to the namespace {owner}, which claimed it first: these rules are not served unless its Ingress lists this namespace in {SHARE_WITH}"

@@ -48,9 +48,9 @@ fn is_true(node: &Node, kind: &str) -> bool {
 }
 
 /// The nodes that currently accept external traffic, sorted by address.
-fn serving_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
-    let is_live = |name: &str| c.liveness.lost_since(name).is_none();
-    let open = c.view.nodes.iter().filter(|(key, node)| {
+fn serving_nodes<'c>(context: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
+    let is_live = |name: &str| context.liveness.lost_since(name).is_none();
+    let open = context.view.nodes.iter().filter(|(key, node)| {
         node.metadata.deletion_timestamp.is_none()
             && is_live(&key.name)
             && !skiff_types::suspicion::is_suspected(node)
@@ -65,12 +65,13 @@ fn serving_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
 
 /// Puts the virtual IP first, if one of `nodes` is a server's and can therefore hold it.
 fn with_virtual_ip<'n>(
-    c: &Context<'_>,
+    context: &Context<'_>,
     nodes: impl Iterator<Item = (String, &'n Arc<Node>)>,
 ) -> Vec<(String, &'n Arc<Node>)> {
     let mut nodes: Vec<_> = nodes.collect();
-    let is_server = |node: &Node| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE));
-    if let Some(ip) = c.settings.virtual_ip
+    let is_server =
+        |node: &Node| node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
+    if let Some(ip) = context.settings.virtual_ip
         && let Some(&(_, server)) = nodes.iter().find(|(_, node)| is_server(node))
     {
         nodes.insert(0, (ip.to_string(), server));
@@ -80,9 +81,9 @@ fn with_virtual_ip<'n>(
 
 /// The node's first internal address of each IP family.
 fn addresses(node: &Node) -> Vec<String> {
-    let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let first =
-        |is_ipv6| all().find(|address| address.type_ == "InternalIP" && address.address.contains(':') == is_ipv6);
+        |is_ipv6| addresses().find(|address| address.type_ == "InternalIP" && address.address.contains(':') == is_ipv6);
     [false, true].into_iter().filter_map(first).map(|address| address.address.clone()).collect()
 }
 

@@ -16,23 +16,23 @@ use std::net::IpAddr;
 /// The reason and message of a false condition.
 type Failure = (&'static str, String);
 
-pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
-    let mut services: Vec<_> = c.view.services.iter().filter(|(_, service)| is_pooled(service)).collect();
+pub(super) fn plan(context: &Context<'_>, plan: &mut Plan) {
+    let mut services: Vec<_> = context.view.services.iter().filter(|(_, service)| is_pooled(service)).collect();
     if services.is_empty() {
         return;
     }
 
     services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
-    let mut free: BTreeSet<IpAddr> = c.settings.balancer_pool.iter().copied().collect();
-    free.retain(|ip| Some(*ip) != c.settings.virtual_ip);
+    let mut free: BTreeSet<IpAddr> = context.settings.balancer_pool.iter().copied().collect();
+    free.retain(|ip| Some(*ip) != context.settings.virtual_ip);
     let kept: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
     // Node addresses are excluded only now, so a node cannot take an address from a Service by claiming it.
-    for ip in c.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
+    for ip in context.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
         free.remove(&ip);
     }
 
     let mut nodes: BTreeMap<&str, Candidate> = BTreeMap::new();
-    for (ip, node) in serving_nodes(c) {
+    for (ip, node) in serving_nodes(context) {
         nodes.entry(node.metadata.name.as_deref().unwrap_or_default()).or_default().families.push(ip.contains(':'));
     }
     for name in services.iter().filter_map(|(_, service)| announcer(service)) {
@@ -43,9 +43,9 @@ pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
         let failure = allocate_missing(service, &mut ips, &mut free);
         let node = failure
             .filter(|_| ips.is_empty())
-            .map_or_else(|| choose_announcer(c, (key, service), &ips, &mut nodes), Err);
+            .map_or_else(|| choose_announcer(context, (key, service), &ips, &mut nodes), Err);
 
-        let changed = with_status(c, service, &ips, node);
+        let changed = with_status(context, service, &ips, node);
         if changed.status != service.status {
             let resource = Resource::new("", "v1", "services");
             plan.push(Action::Update { resource, object: value(&changed), subresource: Some("status") });
@@ -76,8 +76,8 @@ fn take(among: Vec<IpAddr>, (is_ipv6, named): (bool, Option<IpAddr>), free: &mut
 }
 
 fn retain_addresses(service: &Service, free: &mut BTreeSet<IpAddr>) -> Vec<IpAddr> {
-    let has = || ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()).collect();
-    requests(service).filter_map(|request| take(has(), request, free)).collect()
+    let assigned = || ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()).collect();
+    requests(service).filter_map(|request| take(assigned(), request, free)).collect()
 }
 
 /// Allocates an address for each family that lacks one, or returns the reason it cannot.
@@ -102,15 +102,15 @@ fn allocate_missing(service: &Service, ips: &mut Vec<IpAddr>, free: &mut BTreeSe
 
 /// Picks the current announcer if it is still eligible, and otherwise the least loaded node.
 fn choose_announcer(
-    c: &Context<'_>,
+    context: &Context<'_>,
     (key, service): (&Key, &Service),
     ips: &[IpAddr],
     nodes: &mut BTreeMap<&str, Candidate>,
 ) -> Result<String, Failure> {
-    let with_pods = is_local(service).then(|| nodes_with_pods(c.view, key));
+    let with_pods = is_local(service).then(|| nodes_with_pods(context.view, key));
     let fitting = nodes.iter_mut().filter(|(name, candidate)| {
         ips.iter().all(|ip| candidate.families.contains(&ip.is_ipv6()))
-            && with_pods.as_ref().is_none_or(|with| with.contains(**name))
+            && with_pods.as_ref().is_none_or(|nodes| nodes.contains(**name))
     });
 
     let is_new = |name: &str| announcer(service) != Some(name);
@@ -126,7 +126,7 @@ fn choose_announcer(
     Ok((*name).to_owned())
 }
 
-fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<String, Failure>) -> Service {
+fn with_status(context: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<String, Failure>) -> Service {
     let mut changed = service.clone();
     changed.metadata.managed_fields = None;
     let status = changed.status.get_or_insert_default();
@@ -142,15 +142,15 @@ fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<
     let (condition_status, (reason, message)) =
         node.map_or_else(|failure| ("False", failure), |name| ("True", ("ByNode", name)));
     let conditions = status.conditions.get_or_insert_default();
-    let mut ours = conditions.iter().filter(|condition| condition.type_ == ANNOUNCED);
-    if ours.next().is_none_or(|condition| condition.status != condition_status || condition.message != message) {
+    let mut announced = conditions.iter().filter(|condition| condition.type_ == ANNOUNCED);
+    if announced.next().is_none_or(|condition| condition.status != condition_status || condition.message != message) {
         conditions.retain(|condition| condition.type_ != ANNOUNCED);
         conditions.push(Condition {
             type_: ANNOUNCED.into(),
             status: condition_status.into(),
             reason: reason.into(),
             message,
-            last_transition_time: Time(c.now),
+            last_transition_time: Time(context.now),
             observed_generation: None,
         });
     }

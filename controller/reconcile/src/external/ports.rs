@@ -38,7 +38,7 @@ type Port = (String, i32);
 #[derive(Clone, Debug, PartialEq)]
 pub struct PortConflict {
     pub port: Port,
-    pub by: Holder,
+    pub holder: Holder,
 }
 
 /// The owner of a port.
@@ -53,12 +53,12 @@ pub enum Holder {
 impl PortConflict {
     /// The message without the holder's name, if the holder is in another namespace than this one.
     pub fn redacted_for(&self, namespace: &str) -> Option<String> {
-        let by = match &self.by {
+        let holder = match &self.holder {
             Holder::Service(key) if key.namespace != namespace => "a Service of another namespace",
             Holder::Pods(other) if other != namespace => "pods of another namespace",
             _ => return None,
         };
-        Some(PortConflict { port: self.port.clone(), by: Holder::Cluster(by) }.to_string())
+        Some(PortConflict { port: self.port.clone(), holder: Holder::Cluster(holder) }.to_string())
     }
 }
 
@@ -78,7 +78,7 @@ impl std::fmt::Display for PortConflict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (protocol, port) = &self.port;
         write!(f, "port {port}/{protocol} of the nodes is taken by ")?;
-        match &self.by {
+        match &self.holder {
             Holder::Cluster(name) => f.write_str(name),
             Holder::Service(key) => write!(f, "the Service {key}"),
             Holder::Pods(namespace) => write!(f, "pods of the namespace {namespace}"),
@@ -119,31 +119,32 @@ pub fn ports(service: &Service) -> Vec<PortStatus> {
 
 /// Whether a Service's status already grants all its current ports.
 pub fn has_its_ports(service: &Service) -> bool {
-    let has = ingress_points(service).first().and_then(|first| first.ports.as_ref());
-    let has: Option<BTreeSet<_>> =
-        has.map(|all| all.iter().map(|status| (status.port, &status.protocol, &status.error)).collect());
-    has.is_some_and(|has| {
-        ports(service).iter().all(|status| has.contains(&(status.port, &status.protocol, &status.error)))
+    let reported = ingress_points(service).first().and_then(|first| first.ports.as_ref());
+    let reported: Option<BTreeSet<_>> =
+        reported.map(|statuses| statuses.iter().map(|status| (status.port, &status.protocol, &status.error)).collect());
+    reported.is_some_and(|reported| {
+        ports(service).iter().all(|status| reported.contains(&(status.port, &status.protocol, &status.error)))
     })
 }
 
-fn owner(all: &BTreeMap<Port, Holder>, port: &Port) -> Option<PortConflict> {
+fn owner(holders: &BTreeMap<Port, Holder>, port: &Port) -> Option<PortConflict> {
     let range = NODE_PORTS.contains(&port.1).then_some(Holder::Cluster("the range of node ports"));
-    Some(PortConflict { port: port.clone(), by: all.get(port).cloned().or(range)? })
+    Some(PortConflict { port: port.clone(), holder: holders.get(port).cloned().or(range)? })
 }
 
 /// Allocates all the ports or none.
-fn take(all: &mut BTreeMap<Port, Holder>, wanted: &[Port], by: &Holder) -> Result<(), PortConflict> {
-    if let Some(taken) = wanted.iter().find_map(|port| owner(all, port)) {
+fn take(holders: &mut BTreeMap<Port, Holder>, wanted: &[Port], holder: &Holder) -> Result<(), PortConflict> {
+    if let Some(taken) = wanted.iter().find_map(|port| owner(holders, port)) {
         return Err(taken);
     }
-    all.extend(wanted.iter().map(|port| (port.clone(), by.clone())));
+    holders.extend(wanted.iter().map(|port| (port.clone(), holder.clone())));
     Ok(())
 }
 
 /// The cluster's own ports, including the API server's.
-fn reserved(view: &View) -> BTreeMap<Port, Holder> {
-    let fixed = RESERVED.iter().map(|(protocol, port, by)| ((protocol.to_string(), *port), Holder::Cluster(by)));
+fn reserved_ports(view: &View) -> BTreeMap<Port, Holder> {
+    let fixed =
+        RESERVED.iter().map(|(protocol, port, component)| ((protocol.to_string(), *port), Holder::Cluster(component)));
     let api = view.slices_of(&Key::new("default", "kubernetes")).into_iter().flat_map(|slice| slice.read().ports);
     let api =
         api.flatten().filter_map(|port| Some((("TCP".to_owned(), port.port?), Holder::Cluster("the cluster's API"))));
@@ -170,30 +171,30 @@ fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, Holder)> {
 fn ports_of_ingresses(view: &View) -> Vec<Port> {
     let nodes = view.served_ingresses().next().into_iter().flat_map(|_| view.nodes.values());
     let numbers: BTreeSet<u16> = nodes.flat_map(|node| ingress::ports(node)).collect();
-    let all = numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port)));
-    let reserved = reserved(view);
-    all.filter(|port| owner(&reserved, port).is_none()).collect()
+    let ports = numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port)));
+    let reserved = reserved_ports(view);
+    ports.filter(|port| owner(&reserved, port).is_none()).collect()
 }
 
-fn grant<'v>(all: &mut BTreeMap<Port, Holder>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
+fn grant<'v>(holders: &mut BTreeMap<Port, Holder>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
     let wanted: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
-    (key, service, take(all, &wanted, &Holder::Service(key.clone())))
+    (key, service, take(holders, &wanted, &Holder::Service(key.clone())))
 }
 
 /// Returns a lookup of the owner that prevents Gateways from using a port.
 pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict> {
-    let mut all = reserved(view);
-    all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), Holder::Cluster("the nodes' DNS"))));
+    let mut holders = reserved_ports(view);
+    holders.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), Holder::Cluster("the nodes' DNS"))));
     for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)) {
-        let had = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
-        all.extend(had.map(|status| ((status.protocol.clone(), status.port), Holder::Service(key.clone()))));
+        let reported = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
+        holders.extend(reported.map(|status| ((status.protocol.clone(), status.port), Holder::Service(key.clone()))));
     }
-    move |socket| owner(&all, &(socket.protocol().into(), socket.port.into()))
+    move |socket| owner(&holders, &(socket.protocol().into(), socket.port.into()))
 }
 
 /// Computes port ownership from the view and the ports of `gateways`.
 pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
-    let mut holders = reserved(view);
+    let mut holders = reserved_ports(view);
     let mut services: Vec<_> =
         view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)).collect();
     let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
@@ -212,8 +213,8 @@ pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
         let gateways = gateways
             .into_iter()
             .map(|socket| ((socket.protocol().into(), socket.port.into()), Holder::Cluster("a Gateway")));
-        for (port, by) in gateways.chain(ports_of_pods(view)) {
-            holders.entry(port).or_insert(by);
+        for (port, holder) in gateways.chain(ports_of_pods(view)) {
+            holders.entry(port).or_insert(holder);
         }
     }
     granted.extend(waiting.into_iter().map(|service| grant(&mut holders, service)));

@@ -67,9 +67,9 @@ impl Obstacle {
         Obstacle { message: format!("{conflict}{consequence}"), redacted }
     }
 
-    fn of_owner(what: &str, namespace: &str) -> Obstacle {
-        let redacted = Some(format!("{what} belongs to another namespace"));
-        Obstacle { message: format!("{what} belongs to the namespace {namespace}"), redacted }
+    fn of_owner(subject: &str, namespace: &str) -> Obstacle {
+        let redacted = Some(format!("{subject} belongs to another namespace"));
+        Obstacle { message: format!("{subject} belongs to the namespace {namespace}"), redacted }
     }
 }
 
@@ -125,7 +125,8 @@ fn common_obstacle(view: &View) -> Option<String> {
 fn add_ingresses(sites: &mut BTreeMap<Key, Site>, view: &View, grants: &Grants<'_>) {
     let common = common_obstacle(view);
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
-    let owners: BTreeMap<_, _> = rejected.iter().map(|(claim, owner)| ((&*claim.by.key, claim.host), owner)).collect();
+    let owners: BTreeMap<_, _> =
+        rejected.iter().map(|(claim, owner)| ((&*claim.claimant.key, claim.host), owner)).collect();
     let node_ports = view.nodes.values().map(|node| ports(node)).find(|ports| ports.len() == 2).unwrap_or_default();
 
     let mut closed = Vec::new();
@@ -181,14 +182,14 @@ fn own_obstacle(view: &View, key: &Key, ingress: &Ingress) -> Option<String> {
 }
 
 fn denies_all(ingress: &Ingress) -> bool {
-    let denied = ingress.metadata.annotations.as_ref().and_then(|all| all.get(DENYLIST));
+    let denied = ingress.metadata.annotations.as_ref().and_then(|annotations| annotations.get(DENYLIST));
     denied.is_some_and(|ranges| ranges.split(',').any(|range| range.trim() == "0.0.0.0/0"))
 }
 
 fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
     let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
     let covering =
-        entries.filter(|tls| tls.hosts.as_ref().is_none_or(|all| all.iter().any(|pattern| covers(pattern, host))));
+        entries.filter(|tls| tls.hosts.as_ref().is_none_or(|hosts| hosts.iter().any(|pattern| covers(pattern, host))));
     let names = covering.filter_map(|tls| tls.secret_name.as_deref()).filter(|name| !name.is_empty());
     names.map(|name| Key::new(namespace, name)).collect()
 }
@@ -196,9 +197,9 @@ fn secrets_of(ingress: &Ingress, namespace: &str, host: &str) -> Vec<Key> {
 /// The backends of a host's rules, or else the default backend.
 fn backends_of<'i>(ingress: &'i Ingress, host: &str) -> impl Iterator<Item = &'i IngressBackend> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let own = rules.filter(|rule| rule.host.as_deref().unwrap_or_default() == host);
+    let host_rules = rules.filter(|rule| rule.host.as_deref().unwrap_or_default() == host);
     let backends: Vec<_> =
-        own.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend).collect();
+        host_rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend).collect();
 
     let default = ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()).filter(|_| backends.is_empty());
     backends.into_iter().chain(default)
@@ -383,8 +384,8 @@ fn external_ip_obstacle(view: &View, key: &Key, ip: &str, port: &ServicePort) ->
     // The API rejects such a duplicate in another namespace.
     let has_both = |other: &Service| {
         let mut ports = other.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        external_ips(other).any(|own| own == ip)
-            && ports.any(|own| own.port == port.port && own.protocol == port.protocol)
+        external_ips(other).any(|external_ip| external_ip == ip)
+            && ports.any(|other_port| other_port.port == port.port && other_port.protocol == port.protocol)
     };
     let mut earlier = view.services.namespace(&key.namespace).filter(|(other, _)| other.name < key.name);
     let (twin, _) = earlier.find(|(_, other)| has_both(other))?;
@@ -393,8 +394,8 @@ fn external_ip_obstacle(view: &View, key: &Key, ip: &str, port: &ServicePort) ->
 
 /// Whether a node reports this address as one of its own.
 pub fn has_address(node: &Node, ip: &str) -> bool {
-    let mut all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    all.any(|own| own.type_ == "InternalIP" && own.address == ip)
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.any(|address| address.type_ == "InternalIP" && address.address == ip)
 }
 
 fn on_loopback(service: &Service, port: &ServicePort) -> Option<Site> {

@@ -45,22 +45,25 @@ impl Controller for GarbageCollector {
             if !after.owners.is_empty() || after.deleting {
                 keys.push(uid_key(&after.uid));
             }
-            let waited = change.before.as_ref().is_some_and(|b| b.uid == after.uid && waits_for_dependents(b));
-            if waits_for_dependents(after) && !waited {
-                keys.extend(view.dependents(&after.uid).map(|d| uid_key(&d.uid)));
+            let was_waiting =
+                change.before.as_ref().is_some_and(|before| before.uid == after.uid && waits_for_dependents(before));
+            if waits_for_dependents(after) && !was_waiting {
+                keys.extend(view.dependents(&after.uid).map(|dependent| uid_key(&dependent.uid)));
             }
         }
 
         if let Some(before) = &change.before {
-            let replaced = change.after.as_ref().is_none_or(|a| a.uid != before.uid);
-            if replaced && !bug!("dependents_forgotten") {
-                keys.extend(view.dependents(&before.uid).map(|d| uid_key(&d.uid)));
+            let is_replaced = change.after.as_ref().is_none_or(|after| after.uid != before.uid);
+            if is_replaced && !bug!("dependents_forgotten") {
+                keys.extend(view.dependents(&before.uid).map(|dependent| uid_key(&dependent.uid)));
             }
             // Enqueue owners that may be waiting for this dependent: it was deleted, or no longer references or blocks
             // them.
-            let now = change.after.iter().filter(|_| !replaced).flat_map(|a| a.owners.iter());
-            let as_before = |o: &Owner| now.clone().any(|n| n.uid == o.uid && n.blocks_deletion >= o.blocks_deletion);
-            keys.extend(before.owners.iter().filter(|o| !as_before(o)).map(|o| uid_key(&o.uid)));
+            let now = change.after.iter().filter(|_| !is_replaced).flat_map(|after| after.owners.iter());
+            let is_unchanged = |owner: &Owner| {
+                now.clone().any(|current| current.uid == owner.uid && current.blocks_deletion >= owner.blocks_deletion)
+            };
+            keys.extend(before.owners.iter().filter(|owner| !is_unchanged(owner)).map(|owner| uid_key(&owner.uid)));
         }
         keys
     }
@@ -69,23 +72,24 @@ impl Controller for GarbageCollector {
         view.identities().filter(|i| !i.owners.is_empty() || i.deleting).map(|i| uid_key(&i.uid)).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(object) = c.view.identity(&key.name) else { return plan };
+        let Some(object) = context.view.identity(&key.name) else { return plan };
         if object.deleting {
-            if object.finalizers.iter().any(|f| f == ORPHAN) {
-                orphan(c.view, object, &mut plan);
+            if object.finalizers.iter().any(|finalizer| finalizer == ORPHAN) {
+                orphan(context.view, object, &mut plan);
             } else if waits_for_dependents(object)
-                && (bug!("foreground_does_not_wait") || !c.view.dependents(&object.uid).any(|d| blocks(d, object)))
+                && (bug!("foreground_does_not_wait")
+                    || !context.view.dependents(&object.uid).any(|dependent| blocks(dependent, object)))
             {
                 plan.push(without_finalizer(object, FOREGROUND));
-            } else if waits_for_dependents(object) && is_in_deletion_cycle(c.view, object) {
+            } else if waits_for_dependents(object) && is_in_deletion_cycle(context.view, object) {
                 plan.push(unblock(object));
             }
             return plan;
         }
 
-        collect(c, object, &mut plan);
+        collect(context, object, &mut plan);
         plan
     }
 }
@@ -99,23 +103,24 @@ fn uid_key(uid: &str) -> Key {
 }
 
 /// Decides from its owners' states what to do with an object that is not being deleted.
-fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
+fn collect(context: &Context<'_>, object: &Identity, plan: &mut Plan) {
     if object.owners.is_empty() {
         return;
     }
 
-    let states: Vec<_> = object.owners.iter().map(|o| (o, owner_state(c.view, object, o))).collect();
-    let are = |wanted: OwnerState| states.iter().filter(move |(_, s)| *s == wanted).map(|(o, _)| *o);
-    if are(OwnerState::Unknown).next().is_some() {
-        plan.requeue_at(after(c.now, UNKNOWN_OWNER_RETRY));
+    let states: Vec<_> = object.owners.iter().map(|owner| (owner, owner_state(context.view, object, owner))).collect();
+    let owners_in =
+        |wanted: OwnerState| states.iter().filter(move |(_, state)| *state == wanted).map(|(owner, _)| *owner);
+    if owners_in(OwnerState::Unknown).next().is_some() {
+        plan.requeue_at(after(context.now, UNKNOWN_OWNER_RETRY));
         return;
     }
-    if are(OwnerState::OtherNamespace).next().is_some() {
-        plan.push(Action::Event(wrong_namespace(c.view, object)));
+    if owners_in(OwnerState::OtherNamespace).next().is_some() {
+        plan.push(Action::Event(wrong_namespace(context.view, object)));
     }
 
-    let present: Vec<_> = are(OwnerState::Present).map(reference).collect();
-    let waiting = are(OwnerState::Waiting).next().is_some();
+    let present: Vec<_> = owners_in(OwnerState::Present).map(reference).collect();
+    let has_waiting_owner = owners_in(OwnerState::Waiting).next().is_some();
     if !present.is_empty() && !bug!("other_owners_forgotten") {
         if present.len() < object.owners.len() {
             plan.push(set_owners(object, present));
@@ -123,17 +128,19 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
         return;
     }
 
-    let mut dependents = c.view.dependents(&object.uid).peekable();
-    let propagation = if waiting && dependents.peek().is_some() {
+    let mut dependents = context.view.dependents(&object.uid).peekable();
+    let propagation = if has_waiting_owner && dependents.peek().is_some() {
         // One of its dependents is also waiting, possibly for this object. Stop blocking, to break the cycle.
-        if dependents.any(|d| waits_for_dependents(d)) && object.owners.iter().any(|o| o.blocks_deletion) {
+        if dependents.any(|dependent| waits_for_dependents(dependent))
+            && object.owners.iter().any(|owner| owner.blocks_deletion)
+        {
             plan.push(unblock(object));
             return;
         }
         "Foreground"
-    } else if object.finalizers.iter().any(|f| f == ORPHAN) {
+    } else if object.finalizers.iter().any(|finalizer| finalizer == ORPHAN) {
         "Orphan"
-    } else if object.finalizers.iter().any(|f| f == FOREGROUND) {
+    } else if object.finalizers.iter().any(|finalizer| finalizer == FOREGROUND) {
         "Foreground"
     } else {
         "Background"
@@ -144,7 +151,7 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
 
 /// Whether `dependent` blocks the deletion of `owner`.
 fn blocks(dependent: &Identity, owner: &Identity) -> bool {
-    dependent.owners.iter().any(|o| o.uid == owner.uid && o.blocks_deletion)
+    dependent.owners.iter().any(|reference| reference.uid == owner.uid && reference.blocks_deletion)
 }
 
 /// Whether an object in foreground deletion transitively waits for itself.
@@ -152,7 +159,9 @@ fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
     let mut seen = BTreeSet::new();
     let mut next = vec![object];
     while let Some(owner) = next.pop() {
-        for dependent in view.dependents(&owner.uid).filter(|d| blocks(d, owner) && waits_for_dependents(d)) {
+        for dependent in
+            view.dependents(&owner.uid).filter(|dependent| blocks(dependent, owner) && waits_for_dependents(dependent))
+        {
             if dependent.uid == object.uid {
                 return true;
             }
@@ -165,12 +174,13 @@ fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
     false
 }
 
-fn reference(o: &Owner) -> Value {
-    let mut reference = json!({"apiVersion": o.api_version, "kind": o.kind, "name": o.name, "uid": o.uid});
-    if o.controller {
+fn reference(owner: &Owner) -> Value {
+    let mut reference =
+        json!({"apiVersion": owner.api_version, "kind": owner.kind, "name": owner.name, "uid": owner.uid});
+    if owner.controller {
         reference["controller"] = true.into();
     }
-    if o.blocks_deletion {
+    if owner.blocks_deletion {
         reference["blockOwnerDeletion"] = true.into();
     }
     reference
@@ -194,12 +204,12 @@ fn set_owners(object: &Identity, owners: Vec<Value>) -> Action {
 
 /// Clears `blockOwnerDeletion` on all of the object's owner references.
 fn unblock(object: &Identity) -> Action {
-    let free = object.owners.iter().map(|o| reference(&Owner { blocks_deletion: false, ..o.clone() }));
+    let free = object.owners.iter().map(|owner| reference(&Owner { blocks_deletion: false, ..owner.clone() }));
     set_owners(object, free.collect())
 }
 
 fn without_finalizer(object: &Identity, finalizer: &str) -> Action {
-    let left: Vec<_> = object.finalizers.iter().filter(|f| *f != finalizer).collect();
+    let left: Vec<_> = object.finalizers.iter().filter(|name| *name != finalizer).collect();
     patch(object, "finalizers", json!(left))
 }
 
@@ -216,7 +226,7 @@ fn delete(object: &Identity, propagation: &'static str) -> Action {
 
 fn orphan(view: &View, owner: &Identity, plan: &mut Plan) {
     for dependent in view.dependents(&owner.uid).filter(|_| !bug!("orphans_keep_their_owner")) {
-        let keep = dependent.owners.iter().filter(|o| o.uid != owner.uid).map(reference).collect();
+        let keep = dependent.owners.iter().filter(|other| other.uid != owner.uid).map(reference).collect();
         plan.push(set_owners(dependent, keep));
     }
     if plan.actions.is_empty() {

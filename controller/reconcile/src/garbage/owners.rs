@@ -6,7 +6,7 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 
 /// Whether an object is in foreground deletion.
 pub(super) fn waits_for_dependents(object: &Identity) -> bool {
-    object.deleting && object.finalizers.iter().any(|f| f == FOREGROUND)
+    object.deleting && object.finalizers.iter().any(|finalizer| finalizer == FOREGROUND)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,5 +48,5 @@ pub fn owner_state(view: &View, dependent: &Identity, reference: &Owner) -> Owne
 
 /// The kind of the objects of a resource, for events about them.
 pub fn kind_name(view: &View, resource: &Resource) -> String {
-    view.kinds().stored(&resource.group, &resource.plural).map(|k| k.kind.clone()).unwrap_or_default()
+    view.kinds().stored(&resource.group, &resource.plural).map(|kind| kind.kind.clone()).unwrap_or_default()
 }

@@ -169,7 +169,9 @@ impl Tally {
                 plan.actions.extend(release(pod));
                 return true;
             }
-            FailureAction::FailsJob(why) => drop(self.fatal.get_or_insert(why)),
+            FailureAction::FailsJob(message) => {
+                self.fatal.get_or_insert(message);
+            }
             FailureAction::FailsIndex | FailureAction::Counts => {}
         }
 

@@ -15,9 +15,11 @@ impl Indexes {
             let last = last.trim().parse::<i32>().ok()?;
             Some((first, last.min(end.saturating_sub(1)))).filter(|(first, last)| first <= last)
         };
-        let mut all = Indexes::default();
-        text.split(',').filter_map(range).for_each(|(first, last)| all.insert_range(first, last));
-        all
+        let mut indexes = Indexes::default();
+        for (first, last) in text.split(',').filter_map(range) {
+            indexes.insert_range(first, last);
+        }
+        indexes
     }
 
     /// The range that contains `index`.
@@ -51,7 +53,7 @@ impl Indexes {
 
     /// The size of the intersection.
     pub fn common(&self, other: &Indexes) -> i32 {
-        let overlap = |(a, b): (i32, i32), (c, d): (i32, i32)| (b.min(d) - a.max(c) + 1).max(0);
+        let overlap = |left: (i32, i32), right: (i32, i32)| (left.1.min(right.1) - left.0.max(right.0) + 1).max(0);
         self.0
             .iter()
             .flat_map(|left| other.0.iter().map(move |right| overlap(*left, *right)))

@@ -68,12 +68,12 @@ impl Controller for Jobs {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.jobs.iter().map(|(k, _)| k.clone()).collect()
+        view.jobs.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(job) = c.view.jobs.get(key).map(|job| job.read()) else { return plan };
+        let Some(job) = context.view.jobs.get(key).map(|job| job.read()) else { return plan };
         let Some(spec) = &job.spec else { return plan };
         if spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER) {
             return plan;
@@ -81,22 +81,25 @@ impl Controller for Jobs {
 
         let parent = Parent { workload: &JOBS, meta: &job.metadata };
         let selector = spec.selector.as_ref().map(owned::selector);
-        let fits = |pod: &Pod| selector.as_ref().is_some_and(|selector| matches(selector, Some(&pod.labels)));
-        let pods = parent.claim(c.view, fits, &mut plan);
+        let is_selected = |pod: &Pod| selector.as_ref().is_some_and(|selector| matches(selector, Some(&pod.labels)));
+        let pods = parent.claim(context.view, is_selected, &mut plan);
         let status = job.status.clone().unwrap_or_default();
         let state = JobState { parent, job: &job, spec, status, pods };
 
         // Nothing can be created in a terminating namespace, so a failed pod would wait forever for its replacement.
-        let namespace = c.view.namespaces.get(&Key::new("", parent.namespace()));
-        let stays = !parent.is_deleting() && namespace.is_none_or(|it| it.metadata.deletion_timestamp.is_none());
+        let namespace = context.view.namespaces.get(&Key::new("", parent.namespace()));
+        let stays =
+            !parent.is_deleting() && namespace.is_none_or(|namespace| namespace.metadata.deletion_timestamp.is_none());
         match conditions::finished_at(&state.status) {
-            Some(ended) if stays => state.expire(c, ended, &mut plan),
-            None if stays => return state.plan(c, plan),
+            Some(ended) if stays => state.expire(context, ended, &mut plan),
+            None if stays => return state.plan(context, plan),
             _ => {}
         }
 
         // No more pods are counted.
-        state.pods.iter().for_each(|pod| plan.actions.extend(release(pod)));
+        for pod in state.pods.iter() {
+            plan.actions.extend(release(pod));
+        }
         plan
     }
 
@@ -104,18 +107,18 @@ impl Controller for Jobs {
         matches!(rejected, Action::Create { .. })
     }
 
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(job) = c.view.jobs.get(key).map(|job| job.read()) else { return Vec::new() };
-        replica_failure::report(Parent { workload: &JOBS, meta: &job.metadata }, &job, c.now, why)
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(job) = context.view.jobs.get(key).map(|job| job.read()) else { return Vec::new() };
+        replica_failure::report(Parent { workload: &JOBS, meta: &job.metadata }, &job, context.now, cause)
     }
 }
 
 impl JobState<'_> {
-    fn plan(&self, c: &Context<'_>, mut plan: Plan) -> Plan {
+    fn plan(&self, context: &Context<'_>, mut plan: Plan) -> Plan {
         let tally = Tally::of(self, &mut plan);
-        let verdict = verdict::decide(c, self, &tally, &mut plan);
-        let active = self.sync_pods(c, &tally, verdict.is_some(), &mut plan);
-        self.write_status(c, &tally, verdict, active, &mut plan);
+        let verdict = verdict::decide(context, self, &tally, &mut plan);
+        let active = self.sync_pods(context, &tally, verdict.is_some(), &mut plan);
+        self.write_status(context, &tally, verdict, active, &mut plan);
         plan
     }
 
@@ -141,10 +144,10 @@ impl JobState<'_> {
     }
 
     /// Deletes a finished Job after `ttlSecondsAfterFinished`.
-    fn expire(&self, c: &Context<'_>, ended: jiff::Timestamp, plan: &mut Plan) {
+    fn expire(&self, context: &Context<'_>, ended: jiff::Timestamp, plan: &mut Plan) {
         let Some(kept) = self.spec.ttl_seconds_after_finished else { return };
         let until = after(ended, SignedDuration::from_secs(i64::from(kept.max(0))));
-        if until > c.now {
+        if until > context.now {
             return plan.requeue_at(until);
         }
 

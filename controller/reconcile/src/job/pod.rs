@@ -27,7 +27,9 @@ impl JobState<'_> {
 
             pod["spec"]["hostname"] = json!(name);
             for list in ["containers", "initContainers"] {
-                pod["spec"][list].as_array_mut().into_iter().flatten().for_each(add_index_env);
+                for container in pod["spec"][list].as_array_mut().into_iter().flatten() {
+                    add_index_env(container);
+                }
             }
         }
 
@@ -37,10 +39,10 @@ impl JobState<'_> {
 
 /// A variable with the same name in the template takes precedence.
 fn add_index_env(container: &mut Value) {
-    let mut all: Vec<_> = container["env"].as_array().cloned().unwrap_or_default();
-    if !all.iter().any(|variable| variable["name"] == VARIABLE) {
+    let mut variables: Vec<_> = container["env"].as_array().cloned().unwrap_or_default();
+    if !variables.iter().any(|variable| variable["name"] == VARIABLE) {
         let from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
-        all.push(json!({"name": VARIABLE, "valueFrom": from}));
+        variables.push(json!({"name": VARIABLE, "valueFrom": from}));
     }
-    container["env"] = Value::Array(all);
+    container["env"] = Value::Array(variables);
 }

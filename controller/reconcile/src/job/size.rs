@@ -42,8 +42,8 @@ fn is_backing_off(retry_at: Timestamp, now: Timestamp) -> bool {
     retry_at > now && !crate::clock::is_from_future(retry_at, next_try(now, i32::MAX))
 }
 
-fn count(n: usize) -> i32 {
-    i32::try_from(n).unwrap_or(i32::MAX)
+fn count(length: usize) -> i32 {
+    i32::try_from(length).unwrap_or(i32::MAX)
 }
 
 impl JobState<'_> {
@@ -58,15 +58,15 @@ impl JobState<'_> {
             _ if is_over || self.is_suspended() && !bug!("suspended_jobs_run") => 0,
             None if tally.all_succeeded() > 0 => count(self.active().count()),
             None => self.spec.parallelism.unwrap_or(1),
-            Some(all) => {
-                let left = all.saturating_sub(tally.all_succeeded()).saturating_sub(tally.failed_indexes.len());
+            Some(completions) => {
+                let left = completions.saturating_sub(tally.all_succeeded()).saturating_sub(tally.failed_indexes.len());
                 left.min(parallelism).max(0)
             }
         }
     }
 
     /// Creates and deletes pods. Returns how many existing pods remain active.
-    pub fn sync_pods(&self, c: &Context<'_>, tally: &Tally, is_over: bool, plan: &mut Plan) -> i32 {
+    pub fn sync_pods(&self, context: &Context<'_>, tally: &Tally, is_over: bool, plan: &mut Plan) -> i32 {
         let mut active: Vec<_> = self.active().collect();
         let running = count(active.len());
         let wanted = self.wanted(tally, is_over);
@@ -84,7 +84,9 @@ impl JobState<'_> {
         }
 
         // Adopted pods are tracked like the others.
-        active.iter().for_each(|pod| plan.actions.extend(track(pod)));
+        for pod in &active {
+            plan.actions.extend(track(pod));
+        }
 
         // Uncounted pods may already have done the work that new pods would be created for.
         if running > count(active.len()) || tally.is_partial {
@@ -100,14 +102,18 @@ impl JobState<'_> {
 
         let missing = missing.min(count(create_burst(&self.spec.template)));
         if self.spec.backoff_limit_per_index.is_some() {
-            self.create_by_index(c, tally, missing, plan);
-        } else if let Some(at) = after_failures(&self.pods).filter(|at| is_backing_off(*at, c.now)) {
+            self.create_by_index(context, tally, missing, plan);
+        } else if let Some(at) = after_failures(&self.pods).filter(|at| is_backing_off(*at, context.now)) {
             plan.requeue_at(at);
         } else if self.is_indexed() {
             let free_indexes = self.free_indexes(tally).take(usize::try_from(missing).unwrap_or(0));
-            free_indexes.for_each(|index| self.create(Some(index), 0, plan));
+            for index in free_indexes {
+                self.create(Some(index), 0, plan);
+            }
         } else {
-            (0..missing).for_each(|_| self.create(None, 0, plan));
+            for _ in 0..missing {
+                self.create(None, 0, plan);
+            }
         }
         running
     }
@@ -130,12 +136,12 @@ impl JobState<'_> {
     }
 
     /// Each index has its own backoff.
-    fn create_by_index(&self, c: &Context<'_>, tally: &Tally, missing: i32, plan: &mut Plan) {
+    fn create_by_index(&self, context: &Context<'_>, tally: &Tally, missing: i32, plan: &mut Plan) {
         let mut created = 0;
         for index in self.free_indexes(tally) {
             let before = tally.held.get(&index).map(|pod| (failures(self, pod), ended_at(pod)));
             match before.map(|(failures, last)| next_try(last, failures)) {
-                Some(at) if is_backing_off(at, c.now) => plan.requeue_at(at),
+                Some(at) if is_backing_off(at, context.now) => plan.requeue_at(at),
                 _ => {
                     self.create(Some(index), before.map_or(0, |(failures, _)| failures), plan);
                     created += 1;

@@ -10,25 +10,32 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use skiff_view::Pod;
 
 impl JobState<'_> {
-    pub fn write_status(&self, c: &Context<'_>, tally: &Tally, verdict: Option<Verdict>, active: i32, plan: &mut Plan) {
+    pub fn write_status(
+        &self,
+        context: &Context<'_>,
+        tally: &Tally,
+        verdict: Option<Verdict>,
+        active: i32,
+        plan: &mut Plan,
+    ) {
         let count = |counts: &dyn Fn(&Pod) -> bool| {
             i32::try_from(self.pods.iter().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
         };
-        let some = |n: i32| Some(n).filter(|n| *n != 0);
+        let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let terminating = count(&|pod| pod.is_deleting() && !pod.is_finished());
 
         let mut new = JobStatus {
-            active: some(active),
+            active: non_zero(active),
             completed_indexes: text(tally.completed.to_string()).filter(|_| self.is_indexed()),
             completion_time: None,
             conditions: self.status.conditions.clone(),
-            failed: some(tally.failed),
+            failed: non_zero(tally.failed),
             failed_indexes: text(tally.failed_indexes.to_string())
                 .or_else(|| self.spec.backoff_limit_per_index.map(|_| String::new())),
             ready: Some(count(&|pod| pod.is_ready() && !pod.is_deleting() && !pod.is_finished()).min(active)),
             start_time: self.status.start_time.clone(),
-            succeeded: some(tally.succeeded),
+            succeeded: non_zero(tally.succeeded),
             terminating: Some(terminating),
             uncounted_terminated_pods: Some(tally.uncounted.clone()),
         };
@@ -37,13 +44,13 @@ impl JobState<'_> {
         // Events are recorded after the status update.
         let mut events = Vec::new();
         if verdict.is_none() {
-            self.set_suspension(c, &mut new, &mut events);
+            self.set_suspension(context, &mut new, &mut events);
         }
 
         let is_running = active > 0 || terminating > 0 || self.pods.iter().any(|pod| !pod.is_finished());
         if let Some(verdict) = verdict {
             let is_final = !is_running && tally.is_settled() && tally.held.is_empty();
-            self.set_verdict(c, &mut new, &verdict, is_final, &mut events);
+            self.set_verdict(context, &mut new, &verdict, is_final, &mut events);
         }
 
         if let Some(list) = &mut new.conditions {
@@ -62,9 +69,9 @@ impl JobState<'_> {
         plan.actions.extend(events);
     }
 
-    fn set_suspension(&self, c: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
+    fn set_suspension(&self, context: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
         if self.is_suspended() {
-            let is_changed = set(c, new, SUSPENDED, "True", "JobSuspended", "Job suspended");
+            let is_changed = set(context, new, SUSPENDED, "True", "JobSuspended", "Job suspended");
             if is_changed {
                 events.push(self.parent.event(SUSPENDED, "Job suspended".into()));
             }
@@ -74,17 +81,17 @@ impl JobState<'_> {
         }
 
         let was_suspended = new.conditions.iter().flatten().any(|condition| condition.type_ == SUSPENDED);
-        let is_resumed = was_suspended && set(c, new, SUSPENDED, "False", "JobResumed", "Job resumed");
+        let is_resumed = was_suspended && set(context, new, SUSPENDED, "False", "JobResumed", "Job resumed");
         if is_resumed {
             events.push(self.parent.event("Resumed", "Job resumed".into()));
             new.start_time = None;
         }
-        new.start_time.get_or_insert_with(|| time(c.now));
+        new.start_time.get_or_insert_with(|| time(context.now));
     }
 
     fn set_verdict(
         &self,
-        c: &Context<'_>,
+        context: &Context<'_>,
         new: &mut JobStatus,
         verdict: &Verdict,
         is_final: bool,
@@ -92,18 +99,18 @@ impl JobState<'_> {
     ) {
         let [interim, reached] = if verdict.is_success { COMPLETE } else { FAILED };
         let Verdict { reason, message, .. } = verdict;
-        set(c, new, interim, "True", reason, message);
+        set(context, new, interim, "True", reason, message);
         if !is_final {
             return;
         }
 
-        let is_changed = set(c, new, reached, "True", reason, message);
+        let is_changed = set(context, new, reached, "True", reason, message);
         if !is_changed {
             return;
         }
 
         if verdict.is_success {
-            new.completion_time = Some(time(c.now));
+            new.completion_time = Some(time(context.now));
             events.push(self.parent.event("Completed", "Job completed".into()));
         } else {
             events.push(self.parent.warning(event_reason(reason), message.into()));
@@ -112,19 +119,19 @@ impl JobState<'_> {
 }
 
 /// Sets a condition. Returns true if it changed.
-fn set(c: &Context<'_>, status: &mut JobStatus, kind: &str, is: &str, reason: &str, message: &str) -> bool {
+fn set(context: &Context<'_>, status: &mut JobStatus, kind: &str, state: &str, reason: &str, message: &str) -> bool {
     let list = status.conditions.get_or_insert_default();
-    if list.iter().any(|condition| condition.type_ == kind && condition.status == is) {
+    if list.iter().any(|condition| condition.type_ == kind && condition.status == state) {
         return false;
     }
 
     list.retain(|condition| condition.type_ != kind);
     list.push(JobCondition {
-        last_probe_time: Some(time(c.now)),
-        last_transition_time: Some(time(c.now)),
+        last_probe_time: Some(time(context.now)),
+        last_transition_time: Some(time(context.now)),
         message: Some(message.into()),
         reason: Some(reason.into()),
-        status: is.into(),
+        status: state.into(),
         type_: kind.into(),
     });
     true

@@ -32,8 +32,9 @@ impl Controller for Strays {
         view.pods.iter().filter(|(_, pod)| is_stray(view, &pod.identity)).map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let stray = c.view.pods.get(key).filter(|pod| is_stray(c.view, &pod.identity) && !bug!("strays_stay_held"));
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let stray =
+            context.view.pods.get(key).filter(|pod| is_stray(context.view, &pod.identity) && !bug!("strays_stay_held"));
         Plan { actions: stray.and_then(|pod| release(pod)).into_iter().collect(), again_at: None }
     }
 }

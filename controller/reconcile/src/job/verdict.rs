@@ -20,7 +20,7 @@ pub struct Verdict {
     pub message: String,
 }
 
-pub fn decide(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) -> Option<Verdict> {
+pub fn decide(context: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) -> Option<Verdict> {
     let recorded = |[interim, _]: [&str; 2], is_success| {
         let condition = true_condition(&job.status, interim)?;
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
@@ -28,7 +28,7 @@ pub fn decide(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Pla
     };
     recorded(FAILED, false)
         .or_else(|| recorded(COMPLETE, true))
-        .or_else(|| failure(c, job, tally, plan).map(|(reason, message)| verdict(false, reason, message)))
+        .or_else(|| failure(context, job, tally, plan).map(|(reason, message)| verdict(false, reason, message)))
         .or_else(|| success(job, tally).map(|(reason, message)| verdict(true, reason, message)))
 }
 
@@ -38,9 +38,9 @@ fn verdict(is_success: bool, reason: &str, message: String) -> Verdict {
 
 type Cause = (&'static str, String);
 
-fn failure(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) -> Option<Cause> {
-    if let Some(why) = &tally.fatal {
-        return Some(("PodFailurePolicy", why.clone()));
+fn failure(context: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) -> Option<Cause> {
+    if let Some(message) = &tally.fatal {
+        return Some(("PodFailurePolicy", message.clone()));
     }
 
     let limit = job.spec.backoff_limit.unwrap_or(if job.spec.backoff_limit_per_index.is_some() { i32::MAX } else { 6 });
@@ -55,7 +55,7 @@ fn failure(c: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut Plan) 
     let started = job.status.start_time.as_ref().map(|time| time.0).filter(|_| is_running);
     if let (Some(started), Some(seconds)) = (started, job.spec.active_deadline_seconds) {
         let deadline = after(started, SignedDuration::from_secs(seconds));
-        if deadline <= c.now {
+        if deadline <= context.now {
             return Some(("DeadlineExceeded", "Job was active longer than specified deadline".into()));
         }
         plan.requeue_at(deadline);
@@ -78,14 +78,14 @@ fn restarts_in_place(job: &JobState<'_>, pod: &Pod) -> bool {
 
 fn success(job: &JobState<'_>, tally: &Tally) -> Option<Cause> {
     let rules = job.spec.success_policy.iter().flat_map(|policy| &policy.rules);
-    for (n, rule) in rules.enumerate() {
+    for (index, rule) in rules.enumerate() {
         let named = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse(text, job.completions()));
         let (done, wanted) = match &named {
             Some(named) => (tally.completed.common(named), named.len()),
             None => (tally.completed.len(), job.completions()),
         };
         if done >= rule.succeeded_count.unwrap_or(wanted) {
-            return Some(("SuccessPolicy", format!("Matched rules at index {n}")));
+            return Some(("SuccessPolicy", format!("Matched rules at index {index}")));
         }
     }
 

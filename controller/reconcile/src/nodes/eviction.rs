@@ -23,25 +23,25 @@ const DEFAULT_TOLERATION: SignedDuration = SignedDuration::from_secs(300);
 /// Requeue interval while a suspected partition suspends evictions.
 const PARTITION_RECHECK: SignedDuration = SignedDuration::from_secs(1);
 
-pub fn plan(c: &Context<'_>, node: &Node, plan: &mut Plan) {
-    let is_silent = c.liveness.stage(name(node)).is_some();
-    let may_move = is_silent && (!c.liveness.is_partitioned() || bug!("partition_ignored"));
+pub fn plan(context: &Context<'_>, node: &Node, plan: &mut Plan) {
+    let is_silent = context.liveness.stage(name(node)).is_some();
+    let may_move = is_silent && (!context.liveness.is_partitioned() || bug!("partition_ignored"));
     if is_silent && !may_move {
-        plan.requeue_at(after(c.now, PARTITION_RECHECK));
+        plan.requeue_at(after(context.now, PARTITION_RECHECK));
     }
 
-    let taints = taints(node, c.liveness.unreachable_since(name(node)).filter(|_| may_move));
+    let taints = taints(node, context.liveness.unreachable_since(name(node)).filter(|_| may_move));
     if taints.is_empty() && !may_move {
         return;
     }
 
-    for (_, pod) in c.view.pods_on(name(node)) {
-        let is_fenced = may_move && fenced::plan(c, node, pod, plan);
+    for (_, pod) in context.view.pods_on(name(node)) {
+        let is_fenced = may_move && fenced::plan(context, node, pod, plan);
         if is_fenced || !pods::is_active(pod) {
             continue;
         }
         match evict_at(pod, &taints) {
-            Some((at, taint)) if at <= c.now => evict(c, node, pod, taint, plan),
+            Some((at, taint)) if at <= context.now => evict(context, node, pod, taint, plan),
             Some((at, _)) => plan.requeue_at(at),
             None => {}
         }
@@ -51,15 +51,15 @@ pub fn plan(c: &Context<'_>, node: &Node, plan: &mut Plan) {
 /// The taints that evict pods. For a lost node, the unreachable taint is derived from liveness and not read from the
 /// Node.
 fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
-    let spec = node.spec.as_ref().and_then(|s| s.taints.as_ref());
+    let spec = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     let mut taints: Vec<_> = spec
         .into_iter()
         .flatten()
-        .filter(|t| (t.effect == "NoExecute" || bug!("any_taint_drives_away")) && t.key != UNREACHABLE)
+        .filter(|taint| (taint.effect == "NoExecute" || bug!("any_taint_drives_away")) && taint.key != UNREACHABLE)
         .cloned()
         .collect();
     if let Some(since) = lost {
-        taints.retain(|t| t.key != NOT_READY);
+        taints.retain(|taint| taint.key != NOT_READY);
         let silence = Taint { time_added: Some(Time(since)), ..Taint::default() };
         taints.push(Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..silence });
     }
@@ -83,10 +83,10 @@ fn evict_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)
     leaves.min_by_key(|(at, _)| *at)
 }
 
-fn evict(c: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan) {
+fn evict(context: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan) {
     if pod.disrupted.is_none() {
         let message = "Taint manager: deleting due to NoExecute taint";
-        plan.push(pods::mark_disrupted(pod, c.now, "DeletionByTaintManager", message));
+        plan.push(pods::mark_disrupted(pod, context.now, "DeletionByTaintManager", message));
     }
 
     plan.push(parent::delete(pod));

@@ -11,21 +11,21 @@ use skiff_types::fencing::{FENCES, annotation, is_lease_revoked, is_lease_withhe
 use skiff_view::{Key, Lease, Pod};
 
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
-pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> bool {
-    let policy = policy(c.view, c.settings.stateful_failover, pod);
+pub(super) fn plan(context: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> bool {
+    let policy = policy(context.view, context.settings.stateful_failover, pod);
     // An older agent confirms nothing, and leases these pods on its own.
     let is_leased = match annotation(node, FENCES) {
-        Some(_) => c.view.runs_once(pod),
-        None => pod.lease == Lease::Armed || is_fenced_by_its_volumes(c, pod) || bug!("moved_without_a_lease"),
+        Some(_) => context.view.runs_once(pod),
+        None => pod.lease == Lease::Armed || is_fenced_by_its_volumes(context, pod) || bug!("moved_without_a_lease"),
     };
 
     let cause = match policy {
         Policy::Fence if is_leased => {
             // The node gets no new lease until the mark is removed, which is planned only after these writes.
-            let has_expired = c.liveness.has_lapsed(name(node)) && is_lease_withheld(node);
-            let is_extended = c.view.uses_replicated(pod) && !is_lease_revoked(node);
+            let has_expired = context.liveness.has_lapsed(name(node)) && is_lease_withheld(node);
+            let is_extended = context.view.uses_replicated(pod) && !is_lease_revoked(node);
             if has_expired && !is_extended || bug!("moved_before_the_lease_ends") {
-                move_pod(c, node, pod, plan);
+                move_pod(context, node, pod, plan);
             }
             return true;
         }
@@ -34,22 +34,22 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         Policy::Wait(cause) => cause.to_string(),
     };
 
-    if pods::is_active(pod) && c.liveness.lost_since(name(node)).is_some() {
+    if pods::is_active(pod) && context.liveness.lost_since(name(node)).is_some() {
         let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {cause}", name(node));
-        plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
+        plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(context.view));
     }
     false
 }
 
 /// Whether a pod may move before its node has confirmed a lease. It has not been an endpoint, and if it did start, its
 /// successor's attach ends its I/O. Without this, a pod that was bound to a node just before that failed would stay.
-fn is_fenced_by_its_volumes(c: &Context<'_>, pod: &Pod) -> bool {
-    let is_replicated = |claim: &str| c.view.is_replicated(&Key::new(&pod.identity.key.namespace, claim));
+fn is_fenced_by_its_volumes(context: &Context<'_>, pod: &Pod) -> bool {
+    let is_replicated = |claim: &str| context.view.is_replicated(&Key::new(&pod.identity.key.namespace, claim));
     &*pod.phase == "Pending" && !pod.claims.is_empty() && pod.claims.iter().all(|claim| is_replicated(claim))
 }
 
 /// Removes the pod's object at once, so that its controller creates another.
-fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
+fn move_pod(context: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
     let key = &pod.identity.key;
     if pod.is_deleting() && pod.deletion_grace_seconds == Some(0) {
         // A finalizer holds it. Its Job waits for a final phase.
@@ -62,7 +62,7 @@ fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
 
     // This write fails if the lease was withdrawn meanwhile, and then the deletion is not sent.
     let message = "Fenced: the lease on its lost node has expired";
-    plan.push(pods::mark_disrupted(pod, c.now, "DeletionByTaintManager", message));
+    plan.push(pods::mark_disrupted(pod, context.now, "DeletionByTaintManager", message));
     plan.push(Action::Delete {
         resource: pods::resource(),
         key: Key::clone(key),

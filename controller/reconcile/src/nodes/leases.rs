@@ -34,18 +34,18 @@ impl Controller for Leases {
         view.pods.iter().filter(|(_, pod)| pod.node.is_some()).map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = c.view.pods.get(key).filter(|pod| pod.node.is_some() && pods::is_active(pod)) else {
+        let Some(pod) = context.view.pods.get(key).filter(|pod| pod.node.is_some() && pods::is_active(pod)) else {
             return plan;
         };
-        let policy = policy(c.view, c.settings.stateful_failover, pod);
-        warn_of_ignored_policy(c.view, pod, &policy, &mut plan);
+        let policy = policy(context.view, context.settings.stateful_failover, pod);
+        warn_of_ignored_policy(context.view, pod, &policy, &mut plan);
 
-        let wanted = policy == Policy::Fence;
-        if wanted != (pod.lease != Lease::None) {
+        let wants_lease = policy == Policy::Fence;
+        if wants_lease != (pod.lease != Lease::None) {
             // No two requests for a pod have the same resourceVersion.
-            let request = wanted.then_some(&pod.identity.resource_version);
+            let request = wants_lease.then_some(&pod.identity.resource_version);
             let patch = json!({"metadata": {"annotations": {LEASE: request}}});
             plan.push(Action::Change { object: pod.identity.clone(), patch });
         }

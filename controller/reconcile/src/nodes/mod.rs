@@ -39,40 +39,40 @@ impl Controller for Nodes {
         match change.resource.plural.as_str() {
             "nodes" if !change.gone => vec![change.key.clone()],
             // A pod was bound to the node, which may already be lost.
-            "pods" => change.nodes[1].iter().map(|n| Key::new("", n)).collect(),
+            "pods" => change.nodes[1].iter().map(|name| Key::new("", name)).collect(),
             _ => Vec::new(),
         }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.nodes.iter().map(|(k, _)| k.clone()).collect()
+        view.nodes.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(node) = c.view.nodes.get(key) else { return plan };
-        let unreachable_since = c.liveness.unreachable_since(&key.name);
+        let Some(node) = context.view.nodes.get(key) else { return plan };
+        let unreachable_since = context.liveness.unreachable_since(&key.name);
 
-        sync_conditions(c, node, unreachable_since, &mut plan);
-        if !subnets::awaits_cidr(c, node) {
+        sync_conditions(context, node, unreachable_since, &mut plan);
+        if !subnets::awaits_cidr(context, node) {
             let is_annotating = ensure_ttl_annotation(node, &mut plan);
             if !is_annotating {
-                sync_taints(c, node, unreachable_since.is_some(), &mut plan);
+                sync_taints(context, node, unreachable_since.is_some(), &mut plan);
             }
         }
-        plan.actions.extend(suspicion::lease_mark(c, node));
-        plan.actions.extend(suspicion::invalid_timeout_event(c, node));
+        plan.actions.extend(suspicion::lease_mark(context, node));
+        plan.actions.extend(suspicion::invalid_timeout_event(context, node));
 
-        for (_, pod) in c.view.pods_on(&key.name) {
-            let unready = (unreachable_since.is_some() && pod.is_ready()).then(|| unready_condition(c));
-            let suspected = suspicion::pod_condition(c, node, pod, &mut plan);
+        for (_, pod) in context.view.pods_on(&key.name) {
+            let unready = (unreachable_since.is_some() && pod.is_ready()).then(|| unready_condition(context));
+            let suspected = suspicion::pod_condition(context, node, pod, &mut plan);
             let conditions: Vec<_> = unready.into_iter().chain(suspected).collect();
             if !conditions.is_empty() {
                 plan.push(Action::Conditions { object: pod.identity.clone(), conditions });
             }
         }
 
-        eviction::plan(c, node, &mut plan);
+        eviction::plan(context, node, &mut plan);
         plan
     }
 }
@@ -90,19 +90,19 @@ pub fn is_ready(node: &Node) -> bool {
 /// The time at which the node became Ready, or last returned from silence.
 pub(crate) fn ready_since(node: &Node) -> Option<Timestamp> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    let ready = conditions.iter().find(|c| c.type_ == "Ready" && c.status == "True")?;
+    let ready = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
     ready.last_transition_time.as_ref().map(|time| time.0).max(suspicion::changed_at(node))
 }
 
 fn ready_status(node: &Node) -> Option<&str> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|c| c.type_ == "Ready").map(|c| c.status.as_str())
+    conditions.iter().find(|condition| condition.type_ == "Ready").map(|condition| condition.status.as_str())
 }
 
 /// Sets the annotation that kubelets read as the cache TTL for Secrets and ConfigMaps. It is 0, because changes are
 /// pushed to agents. Returns true if a write was needed.
 fn ensure_ttl_annotation(node: &Arc<Node>, plan: &mut Plan) -> bool {
-    if node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
+    if node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(TTL)) {
         return false;
     }
     let patch = skiff_json::json!({"metadata": {"annotations": {TTL: "0"}}});
@@ -111,8 +111,8 @@ fn ensure_ttl_annotation(node: &Arc<Node>, plan: &mut Plan) -> bool {
 }
 
 /// Writes the conditions that the leader reports on behalf of a silent node.
-fn sync_conditions(c: &Context<'_>, node: &Node, unreachable_since: Option<Timestamp>, plan: &mut Plan) {
-    let suspicion = suspicion::node_condition(c, node);
+fn sync_conditions(context: &Context<'_>, node: &Node, unreachable_since: Option<Timestamp>, plan: &mut Plan) {
+    let suspicion = suspicion::node_condition(context, node);
     let unknown_since = unreachable_since.filter(|_| ready_status(node) != Some("Unknown"));
     if suspicion.is_none() && unknown_since.is_none() {
         return;
@@ -122,7 +122,7 @@ fn sync_conditions(c: &Context<'_>, node: &Node, unreachable_since: Option<Times
     let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
     let mut events = Vec::new();
     if let Some(since) = unknown_since {
-        mark_unknown(c, conditions, since);
+        mark_unknown(context, conditions, since);
         events.push(event(node, true, "NodeNotReady", format!("Node {} stopped sending heartbeats", name(node))));
     }
     if let Some((condition, event)) = suspicion {
@@ -135,16 +135,19 @@ fn sync_conditions(c: &Context<'_>, node: &Node, unreachable_since: Option<Times
 }
 
 /// Sets the standard conditions to Unknown, because the agent no longer reports.
-fn mark_unknown(c: &Context<'_>, conditions: &mut Vec<NodeCondition>, since: Timestamp) {
+fn mark_unknown(context: &Context<'_>, conditions: &mut Vec<NodeCondition>, since: Timestamp) {
     for type_ in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
-        let heartbeat = conditions.iter().find(|o| o.type_ == type_).and_then(|o| o.last_heartbeat_time.clone());
+        let heartbeat = conditions
+            .iter()
+            .find(|condition| condition.type_ == type_)
+            .and_then(|condition| condition.last_heartbeat_time.clone());
         let unknown = NodeCondition {
             type_: type_.into(),
             status: "Unknown".into(),
             reason: Some("NodeStatusUnknown".into()),
             message: Some("Kubelet stopped posting node status.".into()),
             last_heartbeat_time: heartbeat.or_else(|| Some(time(since))),
-            last_transition_time: Some(time(c.now)),
+            last_transition_time: Some(time(context.now)),
         };
         set_condition(conditions, unknown);
     }
@@ -159,9 +162,9 @@ fn set_condition(conditions: &mut Vec<NodeCondition>, new: NodeCondition) {
 }
 
 /// Syncs the node's condition taints with its state.
-fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
-    let cordoned = node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true);
-    let status = if lost { Some("Unknown") } else { ready_status(node) };
+fn sync_taints(context: &Context<'_>, node: &Arc<Node>, is_lost: bool, plan: &mut Plan) {
+    let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+    let status = if is_lost { Some("Unknown") } else { ready_status(node) };
     let (unreachable, not_ready) = match status {
         Some("True") => (false, false),
         Some("Unknown") => (true, false),
@@ -169,8 +172,8 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
     };
 
     let has_condition = |type_: &str| {
-        let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
-        conditions.into_iter().flatten().any(|c| c.type_ == type_ && c.status == "True")
+        let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+        conditions.into_iter().flatten().any(|condition| condition.type_ == type_ && condition.status == "True")
     };
     let wanted = [
         (MEMORY, "NoSchedule", has_condition("MemoryPressure")),
@@ -181,43 +184,43 @@ fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
         (UNREACHABLE, "NoExecute", unreachable),
         (NOT_READY, "NoSchedule", not_ready),
         (NOT_READY, "NoExecute", not_ready),
-        (UNSCHEDULABLE, "NoSchedule", cordoned),
+        (UNSCHEDULABLE, "NoSchedule", is_cordoned),
     ];
 
-    let old = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
+    let old = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut taints = old.clone();
     for (key, effect, wanted) in wanted {
-        let is = |t: &Taint| t.key == key && t.effect == effect;
-        match (taints.iter().any(is), wanted) {
+        let is_match = |taint: &Taint| taint.key == key && taint.effect == effect;
+        match (taints.iter().any(is_match), wanted) {
             (false, true) => taints.push(Taint {
                 key: key.into(),
                 effect: effect.into(),
-                time_added: Some(time(c.now)),
+                time_added: Some(time(context.now)),
                 value: None,
             }),
-            (true, false) => taints.retain(|t| !is(t)),
+            (true, false) => taints.retain(|taint| !is_match(taint)),
             _ => {}
         }
     }
 
     // Toleration time counts from `timeAdded`, which manually added taints lack.
-    for taint in taints.iter_mut().filter(|t| t.effect == "NoExecute") {
-        taint.time_added.get_or_insert_with(|| time(c.now));
+    for taint in taints.iter_mut().filter(|taint| taint.effect == "NoExecute") {
+        taint.time_added.get_or_insert_with(|| time(context.now));
     }
 
     if taints != old {
         let mut changed = (**node).clone();
-        changed.spec.get_or_insert_default().taints = Some(taints).filter(|t| !t.is_empty());
+        changed.spec.get_or_insert_default().taints = Some(taints).filter(|taints| !taints.is_empty());
         plan.push(Action::Update { resource: resource(), object: value(&changed), subresource: None });
     }
 }
 
-fn unready_condition(c: &Context<'_>) -> skiff_json::Value {
+fn unready_condition(context: &Context<'_>) -> skiff_json::Value {
     skiff_json::json!({
         "type": "Ready",
         "status": "False",
         "reason": NODE_LOST,
         "message": "The node stopped sending heartbeats",
-        "lastTransitionTime": time(c.now),
+        "lastTransitionTime": time(context.now),
     })
 }

@@ -20,18 +20,18 @@ pub(super) fn name(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 
-pub(super) fn event(node: &Node, warning: bool, reason: &'static str, message: String) -> Action {
-    Action::Event(note(node, warning, reason, message))
+pub(super) fn event(node: &Node, is_warning: bool, reason: &'static str, message: String) -> Action {
+    Action::Event(note(node, is_warning, reason, message))
 }
 
-pub(super) fn note(node: &Node, warning: bool, reason: &'static str, message: String) -> EventNote {
+pub(super) fn note(node: &Node, is_warning: bool, reason: &'static str, message: String) -> EventNote {
     let uid = node.metadata.uid.clone().unwrap_or_default();
     EventNote {
         resource: resource(),
         kind: "Node".into(),
         key: Key::new("", name(node)),
         uid,
-        warning,
+        warning: is_warning,
         reason,
         message,
     }

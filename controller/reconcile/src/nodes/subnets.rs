@@ -24,23 +24,25 @@ impl Controller for Subnets {
 
     /// A single key represents all ranges.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let concerns = change.gone || view.nodes.get(&change.key).is_some_and(|node| pod_cidr(node).is_none());
-        concerns.then(Key::default).into_iter().collect()
+        let is_relevant = change.gone || view.nodes.get(&change.key).is_some_and(|node| pod_cidr(node).is_none());
+        is_relevant.then(Key::default).into_iter().collect()
     }
 
     fn all(&self, _: &View) -> Vec<Key> {
         vec![Key::default()]
     }
 
-    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let mut unassigned = c.view.nodes.values().filter(|node| pod_cidr(node).is_none()).take(NODES_MAX).peekable();
-        if unassigned.peek().is_none() || capacity(c) == 0 {
+        let mut unassigned =
+            context.view.nodes.values().filter(|node| pod_cidr(node).is_none()).take(NODES_MAX).peekable();
+        if unassigned.peek().is_none() || capacity(context) == 0 {
             return plan;
         }
 
-        let in_turn = |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free(range, c.view)).peekable();
-        let mut free: Vec<_> = families(c).map(in_turn).collect();
+        let in_turn =
+            |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free_subnets(range, context.view)).peekable();
+        let mut free: Vec<_> = families(context).map(in_turn).collect();
         for node in unassigned {
             let is_stuck = skiff_types::bug!("subnets_taken_at_once");
             let next: Option<Vec<_>> =
@@ -62,15 +64,15 @@ fn pod_cidr(node: &Node) -> Option<&str> {
 }
 
 /// The number of nodes that the ranges can hold. A range smaller than one node subnet holds none.
-fn capacity(c: &Context<'_>) -> u32 {
-    families(c).map(|ranges| ranges.iter().map(subnet_count).fold(0, u32::saturating_add)).min().unwrap_or(0)
+fn capacity(context: &Context<'_>) -> u32 {
+    families(context).map(|ranges| ranges.iter().map(subnet_count).fold(0, u32::saturating_add)).min().unwrap_or(0)
 }
 
 /// The ranges grouped by IP family, primary family first.
-fn families(c: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
-    let all = &c.settings.pod_ranges;
+fn families(context: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
+    let ranges = &context.settings.pod_ranges;
     let (first, other): (Vec<PodRange>, _) =
-        all.iter().partition(|range| range.base.is_ipv4() == all[0].base.is_ipv4());
+        ranges.iter().partition(|range| range.base.is_ipv4() == ranges[0].base.is_ipv4());
     [first, other].into_iter().filter(|ranges| !ranges.is_empty())
 }
 
@@ -80,7 +82,7 @@ fn subnet_count(range: &PodRange) -> u32 {
 
 /// The subnets that overlap no node's CIDR, in order. Existing CIDRs may have another size, from an earlier
 /// configuration.
-fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
+fn free_subnets(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     // Addresses of both families are left-aligned in a u128, and a subnet is numbered by its prefix bits.
     let top = |ip| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,
@@ -117,14 +119,14 @@ fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
 }
 
 /// Whether the node is about to get a CIDR. Other writes to it wait until then.
-pub(super) fn awaits_cidr(c: &Context<'_>, node: &Node) -> bool {
-    pod_cidr(node).is_none() && c.view.nodes.len() <= capacity(c) as usize
+pub(super) fn awaits_cidr(context: &Context<'_>, node: &Node) -> bool {
+    pod_cidr(node).is_none() && context.view.nodes.len() <= capacity(context) as usize
 }
 
 /// No precondition is needed: only this controller writes the field, and it is immutable once set.
 fn assign(node: &Node, cidrs: &[String]) -> Action {
     let mut patch = skiff_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
-    if !node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
+    if !node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(TTL)) {
         // Initialize a new node in one write.
         patch["metadata"] = skiff_json::json!({"annotations": {TTL: "0"}});
     }

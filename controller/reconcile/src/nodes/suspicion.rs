@@ -19,9 +19,9 @@ use skiff_view::{Key, Pod};
 const REPORT_WITHIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// The node's new condition and its event, or `None` if the stored one is right.
-pub(super) fn node_condition(c: &Context<'_>, node: &Node) -> Option<(NodeCondition, Action)> {
+pub(super) fn node_condition(context: &Context<'_>, node: &Node) -> Option<(NodeCondition, Action)> {
     let is_silent = suspicion::is_silent(node);
-    let (status, reason, message) = match c.liveness.stage(name(node)) {
+    let (status, reason, message) = match context.liveness.stage(name(node)) {
         Some(Stage::Suspected | Stage::Unreachable) if !suspicion::is_suspected(node) => {
             ("True", "NodeSuspected", "The node sends no heartbeats and has probably failed")
         }
@@ -30,7 +30,7 @@ pub(super) fn node_condition(c: &Context<'_>, node: &Node) -> Option<(NodeCondit
             "NodeDisconnected",
             "The node sends no heartbeats but may still serve. Check its connection to the servers",
         ),
-        None if is_silent && c.liveness.is_live(name(node)) => {
+        None if is_silent && context.liveness.is_live(name(node)) => {
             ("False", "NodeReturned", "The node is sending heartbeats again")
         }
         _ => return None,
@@ -42,7 +42,7 @@ pub(super) fn node_condition(c: &Context<'_>, node: &Node) -> Option<(NodeCondit
         reason: Some(reason.into()),
         message: Some(message.into()),
         last_heartbeat_time: None,
-        last_transition_time: Some(time(c.now)),
+        last_transition_time: Some(time(context.now)),
     };
     Some((condition, event(node, status != "False", reason, message.into())))
 }
@@ -53,23 +53,23 @@ pub(super) fn changed_at(node: &Node) -> Option<Timestamp> {
 }
 
 /// The pod's new condition, or `None` if the stored one is right.
-pub(super) fn pod_condition(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> Option<Value> {
+pub(super) fn pod_condition(context: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> Option<Value> {
     let condition = |status: &str, reason: &str, message: &str| {
-        let now = time(c.now);
+        let now = time(context.now);
         json!({"type": SUSPECTED, "status": status, "reason": reason, "message": message, "lastTransitionTime": now})
     };
 
     if !pod.is_suspected {
-        let is_lost = c.liveness.lost_since(name(node)).is_some() && pods::is_active(pod);
+        let is_lost = context.liveness.lost_since(name(node)).is_some() && pods::is_active(pod);
         return is_lost.then(|| condition("True", NODE_LOST, "The node stopped sending heartbeats"));
     }
 
-    if !c.liveness.is_live(name(node)) || suspicion::is_silent(node) {
+    if !context.liveness.is_live(name(node)) || suspicion::is_silent(node) {
         return None;
     }
 
     let deadline = changed_at(node).map(|returned| after(returned, REPORT_WITHIN));
-    if let Some(deadline) = deadline.filter(|deadline| *deadline > c.now) {
+    if let Some(deadline) = deadline.filter(|deadline| *deadline > context.now) {
         plan.requeue_at(deadline);
         return None;
     }
@@ -77,10 +77,10 @@ pub(super) fn pod_condition(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut 
 }
 
 /// The write that withholds a silent node's fencing lease, or releases that of a returned node.
-pub(super) fn lease_mark(c: &Context<'_>, node: &Node) -> Option<Action> {
+pub(super) fn lease_mark(context: &Context<'_>, node: &Node) -> Option<Action> {
     let mark = match annotation(node, LEASE_WITHHELD) {
-        None if c.liveness.stage(name(node)).is_some() => Some("true"),
-        Some(_) if c.liveness.is_live(name(node)) => None,
+        None if context.liveness.stage(name(node)).is_some() => Some("true"),
+        Some(_) if context.liveness.is_live(name(node)) => None,
         _ => return None,
     };
 
@@ -88,7 +88,8 @@ pub(super) fn lease_mark(c: &Context<'_>, node: &Node) -> Option<Action> {
     Some(Action::Patch { resource: resource(), key: Key::new("", name(node)), subresource: None, patch })
 }
 
-pub(super) fn invalid_timeout_event(c: &Context<'_>, node: &Node) -> Option<Action> {
+pub(super) fn invalid_timeout_event(context: &Context<'_>, node: &Node) -> Option<Action> {
     let error = suspicion::timeout_of(node)?.err()?;
-    note(node, true, "InvalidSuspicionTimeout", format!("The annotation {TIMEOUT} is ignored: {error}")).once(c.view)
+    note(node, true, "InvalidSuspicionTimeout", format!("The annotation {TIMEOUT} is ignored: {error}"))
+        .once(context.view)
 }

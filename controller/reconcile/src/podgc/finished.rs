@@ -37,10 +37,10 @@ impl Controller for FinishedPods {
         vec![Key::default()]
     }
 
-    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let beyond = excess_pods(c.view, THRESHOLD);
-        plan.requeue_at(after(c.now, if beyond.len() > BURST { BACKLOG_INTERVAL } else { INTERVAL }));
+        let beyond = excess_pods(context.view, THRESHOLD);
+        plan.requeue_at(after(context.now, if beyond.len() > BURST { BACKLOG_INTERVAL } else { INTERVAL }));
         plan.actions.extend(beyond.iter().take(BURST).map(|(key, pod)| force_delete(key, pod)));
         plan
     }

@@ -57,9 +57,9 @@ impl Controller for OrphanedPods {
         match change.resource.plural.as_str() {
             "pods" if !change.gone => vec![change.key.clone()],
             "nodes" if view.nodes.get(&change.key).is_none_or(|node| is_out_of_service(node)) => {
-                let forgotten = change.gone && skiff_types::bug!("pods_outlive_their_node");
-                let there = view.pods_on(&change.key.name).map(|(k, _)| k.clone());
-                there.filter(|_| !forgotten).collect()
+                let is_forgotten = change.gone && skiff_types::bug!("pods_outlive_their_node");
+                let on_node = view.pods_on(&change.key.name).map(|(key, _)| key.clone());
+                on_node.filter(|_| !is_forgotten).collect()
             }
             "nodes" => {
                 let marked = view.pods_on(&change.key.name).filter(|(_, pod)| is_marked_orphaned(pod));
@@ -70,22 +70,24 @@ impl Controller for OrphanedPods {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.pods.iter().map(|(k, _)| k.clone()).collect()
+        view.pods.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = c.view.pods.get(key) else { return plan };
-        let node = pod.node.as_deref().map(|name| c.view.nodes.get(&Key::new("", name)));
+        let Some(pod) = context.view.pods.get(key) else { return plan };
+        let node = pod.node.as_deref().map(|name| context.view.nodes.get(&Key::new("", name)));
         match node {
-            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => unscheduled(c, key, pod, &mut plan),
-            Some(None) => orphaned(c, key, pod, &mut plan),
+            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => {
+                collect_unscheduled(context, key, pod, &mut plan)
+            }
+            Some(None) => collect_orphan(context, key, pod, &mut plan),
             Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
             // The node has joined again. It gets a lease once the mark is gone, and another deletion starts a new wait.
             Some(Some(_)) if is_marked_orphaned(pod) && !pod.is_finished() => {
-                plan.push(pods::clear_disrupted(pod, c.now))
+                plan.push(pods::clear_disrupted(pod, context.now))
             }
-            _ => clear_stale_disruption(c, pod, &mut plan),
+            _ => clear_stale_disruption(context, pod, &mut plan),
         }
         plan
     }
@@ -99,8 +101,8 @@ fn is_out_of_service(node: &Node) -> bool {
 }
 
 /// Finishes a deletion that a server began before it crashed, and that no node will finish.
-fn unscheduled(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
-    let is_recent = |at: &Timestamp| c.now.duration_since(*at).abs() < DELETION_TIME;
+fn collect_unscheduled(context: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
+    let is_recent = |at: &Timestamp| context.now.duration_since(*at).abs() < DELETION_TIME;
     match pod.deleted.filter(is_recent) {
         Some(at) => plan.requeue_at(after(at, DELETION_TIME)),
         None => plan.push(force_delete(key, pod)),
@@ -127,28 +129,28 @@ pub fn has_orphaned_pods(view: &View, node: &Node) -> bool {
 }
 
 /// Handles a pod whose Node is gone.
-fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
-    let created = pod.created.unwrap_or(c.now);
-    if c.now < after(created, ORPHAN_GRACE) {
+fn collect_orphan(context: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
+    let created = pod.created.unwrap_or(context.now);
+    if context.now < after(created, ORPHAN_GRACE) {
         return plan.requeue_at(after(created, ORPHAN_GRACE));
     }
     if pod.is_finished() {
         return plan.push(force_delete(key, pod));
     }
 
-    let is_fenced = is_fenced(c.view, pod);
+    let is_fenced = is_fenced(context.view, pod);
     if is_fenced && !is_marked_orphaned(pod) {
-        return plan.push(pods::mark_disrupted(pod, c.now, LEASE_WITHHELD, "The node gets no new fencing lease"));
+        return plan.push(pods::mark_disrupted(pod, context.now, LEASE_WITHHELD, "The node gets no new fencing lease"));
     }
 
     let condition = pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() == Some(NO_NODE));
     if condition.is_none() {
-        plan.push(pods::mark_disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
+        plan.push(pods::mark_disrupted(pod, context.now, NO_NODE, "PodGC: node no longer exists"));
     }
 
     // The machine may be healthy and run the pod until its fencing lease expires.
-    let expires_at = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
-    if is_fenced && c.now < expires_at {
+    let expires_at = after(condition.and_then(|disruption| disruption.since).unwrap_or(context.now), LEASE_EXPIRY);
+    if is_fenced && context.now < expires_at {
         return plan.requeue_at(expires_at);
     }
     fail_and_delete(key, pod, plan);
@@ -164,14 +166,14 @@ fn fail_and_delete(key: &Key, pod: &Pod, plan: &mut Plan) {
 
 /// Clears a `DisruptionTarget` condition whose deletion never came. Terminations by the node may take longer and are
 /// skipped.
-fn clear_stale_disruption(c: &Context<'_>, pod: &Pod, plan: &mut Plan) {
+fn clear_stale_disruption(context: &Context<'_>, pod: &Pod, plan: &mut Plan) {
     let condition =
         pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() != Some("TerminationByKubelet"));
     let Some(condition) = condition.filter(|_| pods::is_active(pod)) else { return };
-    let until = condition.since.map_or(c.now, |since| after(since, DISRUPTION_TIMEOUT));
-    match until > c.now {
+    let until = condition.since.map_or(context.now, |since| after(since, DISRUPTION_TIMEOUT));
+    match until > context.now {
         true => plan.requeue_at(until),
-        false => plan.push(pods::clear_disrupted(pod, c.now)),
+        false => plan.push(pods::clear_disrupted(pod, context.now)),
     }
 }
 

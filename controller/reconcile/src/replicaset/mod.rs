@@ -50,15 +50,15 @@ impl Controller for ReplicaSets {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.replica_sets.iter().map(|(k, _)| k.clone()).collect()
+        view.replica_sets.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let Some(kept) = c.view.replica_sets.get(key) else { return Plan::default() };
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let Some(kept) = context.view.replica_sets.get(key) else { return Plan::default() };
         let set = kept.packed.read();
         let with_status = |status| value(&ReplicaSet { status: Some(status), ..set.clone() });
         let parent = Parent { workload: &SETS, meta: &set.metadata };
-        ReplicaSetState { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(c)
+        ReplicaSetState { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(context)
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
@@ -66,10 +66,10 @@ impl Controller for ReplicaSets {
     }
 
     /// Pod creation was rejected, for example by a quota, Pod Security or a missing ServiceAccount.
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(set) = c.view.replica_sets.get(key).map(|set| set.packed.read()) else { return Vec::new() };
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(set) = context.view.replica_sets.get(key).map(|set| set.packed.read()) else { return Vec::new() };
         let parent = Parent { workload: &SETS, meta: &set.metadata };
-        replica_failure::report(parent, &set, c.now, why)
+        replica_failure::report(parent, &set, context.now, cause)
     }
 }
 
@@ -90,38 +90,48 @@ fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key>
 }
 
 impl ReplicaSetState<'_> {
-    fn plan(&self, c: &Context<'_>) -> Plan {
+    fn plan(&self, context: &Context<'_>) -> Plan {
         let mut plan = Plan::default();
         let Some(spec) = &self.set.spec else { return plan };
 
-        let ours = self.parent.claim(c.view, |pod| matches(self.selector, Some(&pod.labels)), &mut plan);
-        let terminating = ours.iter().filter(|p| p.is_deleting() && !p.is_finished()).count();
-        let ended: Vec<_> = ours.iter().filter(|p| p.is_finished() && !p.is_deleting()).cloned().collect();
-        let counts = |p: &Pod| pods::is_active(p) || bug!("finished_pods_count") && !p.is_deleting();
-        let mut replicas = Replica::group(ours.into_iter().filter(|p| counts(p)).collect());
+        let claimed = self.parent.claim(context.view, |pod| matches(self.selector, Some(&pod.labels)), &mut plan);
+        let terminating = claimed.iter().filter(|pod| pod.is_deleting() && !pod.is_finished()).count();
+        let ended: Vec<_> = claimed.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).cloned().collect();
+        let is_counted = |pod: &Pod| pods::is_active(pod) || bug!("finished_pods_count") && !pod.is_deleting();
+        let mut replicas = Replica::group(claimed.into_iter().filter(|pod| is_counted(pod)).collect());
         let active: Vec<_> = replicas.iter().map(|replica| replica.serving().clone()).collect();
 
         if !self.parent.is_deleting() {
             let wanted = spec.replicas.unwrap_or(1).max(0) as usize;
             if active.len() < wanted && !(bug!("last_pod_not_made") && active.len() + 1 == wanted) {
-                self.create(c, wanted - active.len(), (&ended, &active), &mut plan);
+                self.create(context, wanted - active.len(), (&ended, &active), &mut plan);
             } else {
-                self.remove(c.view, &mut replicas, active.len().saturating_sub(wanted), &mut plan);
+                self.remove(context.view, &mut replicas, active.len().saturating_sub(wanted), &mut plan);
             }
-            replicas.iter().for_each(|replica| self.plan_spares(c, replica, &mut plan));
+            for replica in &replicas {
+                self.plan_spares(context, replica, &mut plan);
+            }
         }
 
-        status(c, self, &active, terminating, &mut plan);
+        status(context, self, &active, terminating, &mut plan);
         plan
     }
 
     /// Creates the missing pods, except in slots that are in backoff.
-    fn create(&self, c: &Context<'_>, missing: usize, (ended, active): (&[Arc<Pod>], &[Arc<Pod>]), plan: &mut Plan) {
-        let Some(template) = self.set.spec.as_ref().and_then(|s| s.template.as_ref()) else { return };
-        let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, c.now)).collect();
-        waits.iter().for_each(|until| plan.requeue_at(*until));
+    fn create(
+        &self,
+        context: &Context<'_>,
+        missing: usize,
+        (ended, active): (&[Arc<Pod>], &[Arc<Pod>]),
+        plan: &mut Plan,
+    ) {
+        let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
+        let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, context.now)).collect();
+        for until in &waits {
+            plan.requeue_at(*until);
+        }
 
-        let mut failures = backoff::open(ended, active, c.now).into_iter();
+        let mut failures = backoff::open(ended, active, context.now).into_iter();
         let blueprint = self.parent.pod(template);
         for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
             let mut pod = blueprint.clone();
@@ -138,10 +148,8 @@ impl ReplicaSetState<'_> {
 
         let doubled = related_per_node(view, self.set);
         replicas.sort_by_cached_key(|replica| rank(replica.serving(), &doubled));
-        replicas
-            .drain(..count)
-            .take(BURST)
-            .flat_map(|replica| replica.0)
-            .for_each(|pod| self.parent.delete(&pod, plan));
+        for pod in replicas.drain(..count).take(BURST).flat_map(|replica| replica.0) {
+            self.parent.delete(&pod, plan);
+        }
     }
 }

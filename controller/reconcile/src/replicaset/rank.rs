@@ -40,7 +40,7 @@ pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
         },
         is_ready: (pod.is_ready() && !pod.is_suspected) ^ skiff_types::bug!("ready_pods_go_first"),
         cost: pod.deletion_cost,
-        colocated: Reverse(pod.node.as_deref().and_then(|n| per_node.get(n)).copied().unwrap_or(0)),
+        colocated: Reverse(pod.node.as_deref().and_then(|node| per_node.get(node)).copied().unwrap_or(0)),
         ready_since: Reverse(pods::ready_since(pod).unwrap_or(Timestamp::MAX)),
         restarts: Reverse(pod.restarts),
         created: Reverse(pod.created.unwrap_or(Timestamp::UNIX_EPOCH)),
@@ -50,11 +50,12 @@ pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
 
 /// Counts per node the active pods of all ReplicaSets with the same owner.
 pub fn related_per_node(view: &View, set: &ReplicaSet) -> BTreeMap<String, usize> {
-    let owner = controller_of(&set.metadata).map(|o| o.uid.as_str());
+    let owner = controller_of(&set.metadata).map(|owner| owner.uid.as_str());
     let siblings = view.replica_sets.namespace(set.metadata.namespace.as_deref().unwrap_or_default());
     let identities = siblings.map(|(_, sibling)| &sibling.packed.identity);
-    let same = identities.filter(|i| owner.is_some() && i.controller().map(|o| o.uid.as_str()) == owner);
-    let related: BTreeSet<&str> = same.map(|i| i.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
+    let siblings = identities
+        .filter(|identity| owner.is_some() && identity.controller().map(|controller| controller.uid.as_str()) == owner);
+    let related: BTreeSet<&str> = siblings.map(|i| i.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
 
     let mut count = BTreeMap::new();
     for (_, pod) in related.into_iter().flat_map(|uid| view.pods_of(uid)).filter(|(_, pod)| pods::is_active(pod)) {

@@ -32,18 +32,18 @@ impl Controller for ReplicationControllers {
             return owners_on_lost_node(view, &change.key, &REPLICATION_CONTROLLERS);
         }
         REPLICATION_CONTROLLERS.affected_keys(view, change, |labels| {
-            let all = view.replication_controllers.namespace(&change.key.namespace);
-            let fit = all.filter(|(_, controller)| matches(&selector(&selector_of(controller)), Some(labels)));
+            let controllers = view.replication_controllers.namespace(&change.key.namespace);
+            let fit = controllers.filter(|(_, controller)| matches(&selector(&selector_of(controller)), Some(labels)));
             fit.map(|(key, _)| key.clone()).collect()
         })
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.replication_controllers.iter().map(|(k, _)| k.clone()).collect()
+        view.replication_controllers.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        let Some(controller) = c.view.replication_controllers.get(key) else { return Plan::default() };
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let Some(controller) = context.view.replication_controllers.get(key) else { return Plan::default() };
         let set = as_set(controller);
         let with_status = |status: ReplicaSetStatus| {
             let mut object = value(&**controller);
@@ -52,17 +52,17 @@ impl Controller for ReplicationControllers {
         };
         let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &controller.metadata };
         ReplicaSetState { parent, set: &set, selector: &selector(&selector_of(controller)), with_status: &with_status }
-            .plan(c)
+            .plan(context)
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
         matches!(rejected, Action::Create { .. })
     }
 
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(controller) = c.view.replication_controllers.get(key) else { return Vec::new() };
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(controller) = context.view.replication_controllers.get(key) else { return Vec::new() };
         let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &controller.metadata };
-        replica_failure::report(parent, &**controller, c.now, why)
+        replica_failure::report(parent, &**controller, context.now, cause)
     }
 }
 

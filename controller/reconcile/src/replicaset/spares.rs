@@ -44,38 +44,39 @@ pub(super) fn is_marked_lost(node: &Node) -> bool {
 }
 
 /// Whether the pod's node is lost, or not yet known to be back.
-fn is_on_lost_node(c: &Context<'_>, pod: &Pod) -> bool {
+fn is_on_lost_node(context: &Context<'_>, pod: &Pod) -> bool {
     pod.node.as_deref().is_some_and(|name| {
-        pods::is_suspected(c, pod) || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_marked_lost(node))
+        pods::is_suspected(context, pod)
+            || context.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_marked_lost(node))
     })
 }
 
 /// When a pod needs a spare. The node must be marked by then, or the spare could be scheduled to it.
-fn spare_due(c: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
+fn spare_due(context: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
     let name = pod.node.as_deref()?;
-    let is_marked = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_marked_lost(node));
-    let since = c.liveness.lost_since(name).filter(|_| is_marked && !c.liveness.is_partitioned())?;
-    Some(after(since, SignedDuration::from_millis(c.settings.eviction_grace_ms)))
+    let is_marked = context.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_marked_lost(node));
+    let since = context.liveness.lost_since(name).filter(|_| is_marked && !context.liveness.is_partitioned())?;
+    Some(after(since, SignedDuration::from_millis(context.settings.eviction_grace_ms)))
 }
 
 /// Whether a pod on a live node makes its later spares unnecessary.
-fn takes_over(c: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
-    let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
-    pods::availability(c, pod, 0).is_ok()
+fn takes_over(context: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
+    let node = pod.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
+    pods::availability(context, pod, 0).is_ok()
         || !spares.iter().any(|spare| spare.is_ready())
-        || node.and_then(|node| nodes::ready_since(node)).is_some_and(|back| after(back, READY_WITHIN) <= c.now)
+        || node.and_then(|node| nodes::ready_since(node)).is_some_and(|back| after(back, READY_WITHIN) <= context.now)
 }
 
 impl ReplicaSetState<'_> {
     /// Creates or deletes the spares of one replica.
-    pub(super) fn plan_spares(&self, c: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
-        let Some(at) = pods.iter().position(|pod| !is_on_lost_node(c, pod)) else {
-            return self.add_spare(c, pods, plan);
+    pub(super) fn plan_spares(&self, context: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
+        let Some(at) = pods.iter().position(|pod| !is_on_lost_node(context, pod)) else {
+            return self.add_spare(context, pods, plan);
         };
         let kept = &pods[at];
         let spares = &pods[at + 1..];
 
-        if !spares.is_empty() && takes_over(c, kept, spares) && !bug!("spares_stay") {
+        if !spares.is_empty() && takes_over(context, kept, spares) && !bug!("spares_stay") {
             for spare in spares {
                 plan.push(parent::delete(spare));
                 let spare = &spare.identity.key.name;
@@ -83,7 +84,7 @@ impl ReplicaSetState<'_> {
                 plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {kept} is back")));
             }
         } else if pods.len() > 1 {
-            plan.requeue_at(after(c.now, POLL));
+            plan.requeue_at(after(context.now, POLL));
         } else if kept.spare_for.is_some() && kept.is_unschedulable {
             // Its original is gone. Replace it with a regular pod, which may preempt others.
             self.parent.delete(kept, plan);
@@ -91,17 +92,17 @@ impl ReplicaSetState<'_> {
     }
 
     /// Adds a spare for a replica whose pods are all on lost nodes.
-    fn add_spare(&self, c: &Context<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
+    fn add_spare(&self, context: &Context<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
         let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
         let is_pinned =
-            template.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|n| !n.is_empty()));
+            template.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|name| !name.is_empty()));
         let Some(last) = pods.last().filter(|_| !is_pinned) else { return };
-        if policy(c.view, c.settings.stateful_failover, last) != Policy::Spare {
+        if policy(context.view, context.settings.stateful_failover, last) != Policy::Spare {
             return;
         }
 
-        match spare_due(c, last) {
-            Some(due) if due <= c.now => {
+        match spare_due(context, last) {
+            Some(due) if due <= context.now => {
                 let mut object = self.parent.pod(template);
                 object["metadata"]["annotations"][SPARE_FOR] = last.replica_id().into();
                 let name = &last.identity.key.name;
@@ -111,7 +112,7 @@ impl ReplicaSetState<'_> {
                 plan.push(Action::Create { resource: pods::resource(), object, announce });
             }
             Some(_) if bug!("grace_never_ends") => {}
-            due => plan.requeue_at(due.unwrap_or_else(|| after(c.now, POLL))),
+            due => plan.requeue_at(due.unwrap_or_else(|| after(context.now, POLL))),
         }
     }
 }

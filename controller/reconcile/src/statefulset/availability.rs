@@ -29,9 +29,9 @@ pub struct UpdateBudget {
 }
 
 /// Whether a pod that is not ready is unlikely to recover: it has never been ready, or not for [`STUCK`].
-pub fn is_broken(c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
+pub fn is_broken(context: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
     let since = pod.ready.as_ref().and_then(|ready| ready.since).filter(|_| pod.was_ready);
-    let deadline = since.map(|since| after(since, STUCK)).filter(|at| *at > c.now);
+    let deadline = since.map(|since| after(since, STUCK)).filter(|at| *at > context.now);
     if let Some(at) = deadline {
         plan.requeue_at(at);
     }
@@ -39,44 +39,44 @@ pub fn is_broken(c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
 }
 
 impl StatefulSetState<'_> {
-    pub fn update_budget(&self, c: &Context<'_>, plan: &mut Plan) -> UpdateBudget {
-        let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
+    pub fn update_budget(&self, context: &Context<'_>, plan: &mut Plan) -> UpdateBudget {
+        let rolling = self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
         let size = i32::try_from(self.wanted.len()).unwrap_or(i32::MAX);
-        let allowed = resolve(rolling.and_then(|r| r.max_unavailable.as_ref()), size, false).max(1);
+        let allowed = resolve(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()), size, false).max(1);
 
         let present = || self.pods.range(self.wanted.clone());
-        let unavailable: Vec<_> = present().filter(|(_, pod)| !self.serves(c, pod, plan)).collect();
+        let unavailable: Vec<_> = present().filter(|(_, pod)| !self.serves(context, pod, plan)).collect();
         let is_recovering = |number: i32, pod: &Pod| !pods::is_active(pod) || !self.is_outdated(number, pod);
         let missing = self.wanted.len().saturating_sub(present().count());
 
         let last =
             unavailable.iter().filter_map(|(_, pod)| pod.ready.as_ref().filter(|ready| !ready.holds)?.since).max();
         let stuck_at = last.filter(|_| unavailable.len() == self.wanted.len()).map(|last| after(last, STUCK));
-        if let Some(at) = stuck_at.filter(|at| *at > c.now) {
+        if let Some(at) = stuck_at.filter(|at| *at > context.now) {
             plan.requeue_at(at);
         }
 
         UpdateBudget {
             allowed: usize::try_from(allowed).unwrap_or(1),
             away: missing + unavailable.len(),
-            is_stuck: stuck_at.is_some_and(|at| at <= c.now),
+            is_stuck: stuck_at.is_some_and(|at| at <= context.now),
             recovering: missing + unavailable.iter().filter(|(number, pod)| is_recovering(**number, pod)).count(),
         }
     }
 }
 
 impl UpdateBudget {
-    /// Whether an outdated pod may be deleted now. If so, it is counted as unavailable. `serves` is whether it is
+    /// Whether an outdated pod may be deleted now. If so, it is counted as unavailable. `is_serving` is whether it is
     /// currently available.
-    pub fn try_take(&mut self, pod: &Pod, serves: bool) -> bool {
+    pub fn try_take(&mut self, pod: &Pod, is_serving: bool) -> bool {
         let others = match pod.is_ready() {
-            true => self.away.saturating_sub(usize::from(!serves)),
+            true => self.away.saturating_sub(usize::from(!is_serving)),
             false if self.is_stuck || bug!("members_that_stumble_go") => 0,
             false => self.recovering,
         };
         let may_delete = others < self.allowed || !pod.was_ready || bug!("stateful_update_all_at_once");
         if may_delete {
-            self.away += usize::from(serves);
+            self.away += usize::from(is_serving);
             self.recovering += 1;
         }
         may_delete

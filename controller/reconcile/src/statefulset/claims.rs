@@ -15,8 +15,8 @@ fn resource() -> Resource {
 }
 
 fn templates<'a>(state: &'a StatefulSetState<'_>) -> impl Iterator<Item = (&'a str, &'a PersistentVolumeClaim)> {
-    let all = state.spec.volume_claim_templates.iter().flatten();
-    all.filter_map(|template| Some((template.metadata.name.as_deref()?, template)))
+    let templates = state.spec.volume_claim_templates.iter().flatten();
+    templates.filter_map(|template| Some((template.metadata.name.as_deref()?, template)))
 }
 
 fn name(state: &StatefulSetState<'_>, template: &str, ordinal: i32) -> String {
@@ -71,7 +71,7 @@ fn owners(state: &StatefulSetState<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
     let policy = state.spec.persistent_volume_claim_retention_policy.as_ref();
     let is_delete = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
     match leaving {
-        Some(pod) if is_delete(policy.and_then(|p| p.when_scaled.as_ref())) => vec![Owner {
+        Some(pod) if is_delete(policy.and_then(|policy| policy.when_scaled.as_ref())) => vec![Owner {
             api_version: "v1".into(),
             kind: "Pod".into(),
             name: pod.identity.key.name.clone(),
@@ -79,7 +79,9 @@ fn owners(state: &StatefulSetState<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
             controller: true,
             blocks_deletion: true,
         }],
-        _ if is_delete(policy.and_then(|p| p.when_deleted.as_ref())) => vec![Owner::from(&state.parent.reference())],
+        _ if is_delete(policy.and_then(|policy| policy.when_deleted.as_ref())) => {
+            vec![Owner::from(&state.parent.reference())]
+        }
         _ => Vec::new(),
     }
 }
@@ -93,7 +95,7 @@ pub fn sync_owners(
     leaving: Option<&Pod>,
     plan: &mut Plan,
 ) -> bool {
-    let mut settled = true;
+    let mut is_settled = true;
     for (template, _) in templates(state) {
         let Some(claim) = existing(view, state, template, ordinal).filter(|claim| !claim.deleting) else { continue };
         let set = state.parent.name();
@@ -107,10 +109,13 @@ pub fn sync_owners(
 
         if !claim.owners.iter().filter(is_ours).eq(wanted.iter()) {
             let others = claim.owners.iter().filter(|owner| !is_ours(owner)).cloned();
-            let all: Vec<_> = others.chain(wanted).collect();
-            plan.push(Action::Change { object: claim.clone(), patch: json!({"metadata": {"ownerReferences": all}}) });
-            settled = false;
+            let owners: Vec<_> = others.chain(wanted).collect();
+            plan.push(Action::Change {
+                object: claim.clone(),
+                patch: json!({"metadata": {"ownerReferences": owners}}),
+            });
+            is_settled = false;
         }
     }
-    settled
+    is_settled
 }

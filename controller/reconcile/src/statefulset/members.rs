@@ -16,7 +16,7 @@ pub(super) const REVISION: &str = "controller-revision-hash";
 /// The ordinal in a pod's name, or None if the name does not belong to this set.
 pub(super) fn ordinal(set: &str, pod: &str) -> Option<i32> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
-    let is_number = digits.bytes().all(|b| b.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
+    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
     digits.parse().ok().filter(|_| is_number)
 }
 
@@ -42,7 +42,7 @@ impl<'a> StatefulSetState<'a> {
         current: Revision,
         updated: Revision,
     ) -> Self {
-        let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0).max(0);
+        let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0).max(0);
         let wanted = start..start.saturating_add(spec.replicas.unwrap_or(1).max(0));
         let numbered = |pod: &Arc<Pod>| Some((ordinal(parent.name(), &pod.identity.key.name)?, pod.clone()));
         let pods = pods.iter().filter_map(numbered).collect();

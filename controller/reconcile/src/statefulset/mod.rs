@@ -50,13 +50,13 @@ impl Controller for StatefulSets {
             // A pod may be waiting for its terminating PVC to be deleted.
             "persistentvolumeclaims" if change.gone => {
                 let has_claims =
-                    |set: &StatefulSet| set.spec.as_ref().is_some_and(|s| s.volume_claim_templates.is_some());
+                    |set: &StatefulSet| set.spec.as_ref().is_some_and(|spec| spec.volume_claim_templates.is_some());
                 sets().filter(|(_, set)| has_claims(set)).map(|(key, _)| key.clone()).collect()
             }
             "persistentvolumeclaims" => Vec::new(),
             _ => STATEFUL.affected_keys(view, change, |labels| {
                 let fits = |set: &StatefulSet| {
-                    set.spec.as_ref().is_some_and(|s| matches(&owned::selector(&s.selector), Some(labels)))
+                    set.spec.as_ref().is_some_and(|spec| matches(&owned::selector(&spec.selector), Some(labels)))
                         && ordinal(set.metadata.name.as_deref().unwrap_or_default(), &change.key.name).is_some()
                 };
                 sets().filter(|(_, set)| fits(set)).map(|(key, _)| key.clone()).collect()
@@ -65,12 +65,12 @@ impl Controller for StatefulSets {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.stateful_sets.iter().map(|(k, _)| k.clone()).collect()
+        view.stateful_sets.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(set) = c.view.stateful_sets.get(key) else { return plan };
+        let Some(set) = context.view.stateful_sets.get(key) else { return plan };
         let Some(spec) = &set.spec else { return plan };
         let parent = Parent { workload: &STATEFUL, meta: &set.metadata };
         let selector = owned::selector(&spec.selector);
@@ -78,24 +78,24 @@ impl Controller for StatefulSets {
             matches(&selector, Some(&pod.labels)) && ordinal(parent.name(), &pod.identity.key.name).is_some()
         };
 
-        let pods = parent.claim(c.view, is_ours, &mut plan);
-        let mut revisions = Revisions::read(c.view, parent, &selector, &mut plan);
+        let pods = parent.claim(context.view, is_ours, &mut plan);
+        let mut revisions = Revisions::read(context.view, parent, &selector, &mut plan);
         if parent.is_deleting() {
             return plan;
         }
 
-        let updated = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
+        let updated = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
         let current_name = set.status.as_ref().and_then(|status| status.current_revision.as_deref());
         let current = current_name.and_then(|name| revisions.named(name)).unwrap_or(&updated).clone();
         let state = StatefulSetState::new(parent, set, spec, &pods, current, updated);
 
-        state.step(c, &mut plan);
-        status::status(c, &state, &pods, &mut plan);
+        state.step(context, &mut plan);
+        status::status(context, &state, &pods, &mut plan);
 
         let mut in_use: BTreeSet<_> =
             pods.iter().filter_map(|pod| pod.labels.get(REVISION)).map(String::as_str).collect();
         in_use.extend([&*state.current.name, &*state.updated.name]);
-        revisions.prune(c.view, &in_use, spec.revision_history_limit, &mut plan);
+        revisions.prune(context.view, &in_use, spec.revision_history_limit, &mut plan);
         plan
     }
 
@@ -103,8 +103,8 @@ impl Controller for StatefulSets {
         matches!(rejected, Action::Create { .. })
     }
 
-    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(set) = c.view.stateful_sets.get(key) else { return Vec::new() };
-        replica_failure::report(Parent { workload: &STATEFUL, meta: &set.metadata }, &**set, c.now, why)
+    fn on_rejected(&self, context: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
+        let Some(set) = context.view.stateful_sets.get(key) else { return Vec::new() };
+        replica_failure::report(Parent { workload: &STATEFUL, meta: &set.metadata }, &**set, context.now, cause)
     }
 }

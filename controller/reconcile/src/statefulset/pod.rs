@@ -43,9 +43,9 @@ impl StatefulSetState<'_> {
 
         let mut volumes: Vec<_> = spec["volumes"].as_array().cloned().unwrap_or_default();
         volumes.retain(|volume| !claims.iter().any(|(template, _)| volume["name"] == *template));
-        let own = claims
+        let claim_volumes = claims
             .iter()
             .map(|(template, claim)| json!({"name": template, "persistentVolumeClaim": {"claimName": claim}}));
-        spec["volumes"] = own.chain(volumes).collect();
+        spec["volumes"] = claim_volumes.chain(volumes).collect();
     }
 }

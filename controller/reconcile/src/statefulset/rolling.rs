@@ -14,13 +14,13 @@ impl StatefulSetState<'_> {
     }
 
     fn is_on_delete(&self) -> bool {
-        self.spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("OnDelete")
+        self.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete")
     }
 
     /// The first ordinal that uses the updated template.
     pub fn first_updated(&self) -> i32 {
-        let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
-        let partition = rolling.and_then(|r| r.partition).unwrap_or(0).max(0);
+        let rolling = self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
+        let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0).max(0);
         if self.is_on_delete() { self.wanted.start } else { self.wanted.start.saturating_add(partition) }
     }
 
@@ -29,8 +29,8 @@ impl StatefulSetState<'_> {
     }
 
     /// Whether the pod is available, and neither terminating nor suspected. Requeues if it only needs more time.
-    pub fn serves(&self, c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
-        match pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
+    pub fn serves(&self, context: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
+        match pods::availability(context, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => !pod.is_deleting() && !pod.is_suspected,
             Err(at) => {
                 if let Some(at) = at {
@@ -41,20 +41,20 @@ impl StatefulSetState<'_> {
         }
     }
 
-    pub fn step(&self, c: &Context<'_>, plan: &mut Plan) {
-        let is_scaled_up = self.scale_up(c, plan);
+    pub fn step(&self, context: &Context<'_>, plan: &mut Plan) {
+        let is_scaled_up = self.scale_up(context, plan);
         if !is_scaled_up {
             return;
         }
 
-        let is_scaled_down = self.scale_down(c, plan);
+        let is_scaled_down = self.scale_down(context, plan);
         if is_scaled_down && !self.is_on_delete() {
-            self.update(c, plan);
+            self.update(context, plan);
         }
     }
 
     /// Creates the pod for every desired ordinal. Returns false if later steps must wait.
-    fn scale_up(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
+    fn scale_up(&self, context: &Context<'_>, plan: &mut Plan) -> bool {
         let mut is_complete = true;
         let mut created = 0;
         let burst = std::cell::LazyCell::new(|| create_burst(self.spec));
@@ -66,7 +66,7 @@ impl StatefulSetState<'_> {
             let proceeds = match self.pods.get(&number) {
                 None if created == *burst => return false,
                 None => {
-                    let has_claims = claims::ensure(c.view, self, number, plan);
+                    let has_claims = claims::ensure(context.view, self, number, plan);
                     if has_claims {
                         self.create(number, 0, plan);
                         created += 1;
@@ -74,13 +74,13 @@ impl StatefulSetState<'_> {
                     false
                 }
                 Some(pod) if pod.is_finished() && !pod.is_deleting() => {
-                    self.replace(c, number, pod, plan);
+                    self.replace(context, number, pod, plan);
                     false
                 }
                 Some(pod) => {
-                    claims::ensure(c.view, self, number, plan);
-                    claims::sync_owners(c.view, self, number, None, plan);
-                    self.may_pass(c, number, pod, plan)
+                    claims::ensure(context.view, self, number, plan);
+                    claims::sync_owners(context.view, self, number, None, plan);
+                    self.may_pass(context, number, pod, plan)
                 }
             };
 
@@ -93,16 +93,16 @@ impl StatefulSetState<'_> {
     }
 
     /// Whether this pod allows the next ordinal to proceed.
-    fn may_pass(&self, c: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) -> bool {
-        let serves = self.serves(c, pod, plan);
+    fn may_pass(&self, context: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) -> bool {
+        let serves = self.serves(context, pod, plan);
         // Do not wait for a broken, outdated pod to become ready.
         let is_waited_for = !serves && self.is_ordered() && !self.is_on_delete();
         if is_waited_for
             && !pod.is_deleting()
             && !pod.is_ready()
             && self.is_outdated(number, pod)
-            && availability::is_broken(c, pod, plan)
-            && self.update_budget(c, plan).try_take(pod, serves)
+            && availability::is_broken(context, pod, plan)
+            && self.update_budget(context, plan).try_take(pod, serves)
         {
             self.remove(pod, plan);
         }
@@ -110,8 +110,8 @@ impl StatefulSetState<'_> {
     }
 
     /// Recreates a terminated pod under the same name.
-    fn replace(&self, c: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) {
-        if let Some(until) = backoff::waits_until(pod, c.now) {
+    fn replace(&self, context: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) {
+        if let Some(until) = backoff::waits_until(pod, context.now) {
             return plan.requeue_at(until);
         }
 
@@ -127,9 +127,9 @@ impl StatefulSetState<'_> {
 
         // The deletion is immediate. If a finalizer holds the pod, the creation conflicts and is retried once it is
         // gone.
-        let has_claims = claims::ensure(c.view, self, number, plan);
+        let has_claims = claims::ensure(context.view, self, number, plan);
         if has_claims {
-            self.create(number, backoff::failures(pod, c.now), plan);
+            self.create(number, backoff::failures(pod, context.now), plan);
         }
     }
 
@@ -140,7 +140,7 @@ impl StatefulSetState<'_> {
     }
 
     /// Deletes surplus pods, highest ordinal first. Returns false while one is pending.
-    fn scale_down(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
+    fn scale_down(&self, context: &Context<'_>, plan: &mut Plan) -> bool {
         let mut is_done = true;
         for (number, pod) in self.pods.iter().rev().filter(|(number, _)| !self.wanted.contains(number)) {
             is_done = false;
@@ -150,14 +150,14 @@ impl StatefulSetState<'_> {
             if self.is_ordered()
                 && pod.was_ready
                 && !pod.is_finished()
-                && !self.serves(c, pod, plan)
-                && lower.any(|(_, other)| !self.serves(c, other, plan))
+                && !self.serves(context, pod, plan)
+                && lower.any(|(_, other)| !self.serves(context, other, plan))
             {
                 return false;
             }
 
             // Its PVCs must reference it as their owner before it is deleted.
-            let may_delete = !pod.is_deleting() && claims::sync_owners(c.view, self, *number, Some(pod), plan);
+            let may_delete = !pod.is_deleting() && claims::sync_owners(context.view, self, *number, Some(pod), plan);
             if may_delete {
                 self.remove(pod, plan);
             }
@@ -169,10 +169,10 @@ impl StatefulSetState<'_> {
     }
 
     /// Deletes outdated pods, highest ordinal first, within `maxUnavailable`.
-    fn update(&self, c: &Context<'_>, plan: &mut Plan) {
-        let mut budget = self.update_budget(c, plan);
+    fn update(&self, context: &Context<'_>, plan: &mut Plan) {
+        let mut budget = self.update_budget(context, plan);
         for (number, pod) in self.pods.range(self.wanted.clone()).rev() {
-            let serves = self.serves(c, pod, plan);
+            let serves = self.serves(context, pod, plan);
             // A silent node could not replace the pod, so the update waits for the grace period.
             let is_in_doubt = pod.is_suspected && pod.is_ready();
             if pods::is_active(pod) && !is_in_doubt && self.is_outdated(*number, pod) && budget.try_take(pod, serves) {

@@ -8,44 +8,46 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use skiff_view::Pod;
 use std::sync::Arc;
 
-pub fn status(c: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
+pub fn status(context: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
     let min_ready = state.spec.min_ready_seconds.unwrap_or(0);
-    let count =
-        |counts: &dyn Fn(&Pod) -> bool| i32::try_from(pods.iter().filter(|p| counts(p)).count()).unwrap_or(i32::MAX);
-    let on_revision =
-        |name: &str| count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|r| r == name));
+    let count = |counts: &dyn Fn(&Pod) -> bool| {
+        i32::try_from(pods.iter().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
+    };
+    let on_revision = |name: &str| {
+        count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|revision| revision == name))
+    };
 
-    let all = count(&|_| true);
+    let total = count(&|_| true);
     let ready = count(&|pod| pod.is_ready() && !pod.is_finished());
     let updated = on_revision(&state.updated.name);
     let wanted = state.spec.replicas.unwrap_or(1);
-    let available = count(&|pod| !pod.is_finished() && pods::availability(c, pod, min_ready).is_ok());
-    for at in pods.iter().filter_map(|pod| pods::availability(c, pod, min_ready).err().flatten()) {
+    let available = count(&|pod| !pod.is_finished() && pods::availability(context, pod, min_ready).is_ok());
+    for at in pods.iter().filter_map(|pod| pods::availability(context, pod, min_ready).err().flatten()) {
         plan.requeue_at(at);
     }
 
     // Once all pods are updated and ready, the update revision becomes the current one.
-    let is_rolled = updated == wanted && ready == wanted && all == wanted;
+    let is_rolled = updated == wanted && ready == wanted && total == wanted;
     let current = if is_rolled { &state.updated } else { &state.current };
-    let some = |n: i32| Some(n).filter(|n| *n != 0);
+    let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
 
     let old = state.set.status.clone().unwrap_or_default();
     let mut conditions = old.conditions.clone();
     if let Some(list) = &mut conditions {
-        list.retain(|condition| condition.type_ != FAILURE || all < wanted);
+        list.retain(|condition| condition.type_ != FAILURE || total < wanted);
     }
 
     let new = StatefulSetStatus {
         available_replicas: Some(available),
         collision_count: old.collision_count.or(Some(0)),
         conditions: conditions.filter(|list| !list.is_empty()),
-        current_replicas: some(on_revision(&current.name)),
+        current_replicas: non_zero(on_revision(&current.name)),
         current_revision: Some(current.name.clone()),
         observed_generation: state.parent.meta.generation,
-        ready_replicas: some(ready),
-        replicas: all,
+        ready_replicas: non_zero(ready),
+        replicas: total,
         update_revision: Some(state.updated.name.clone()),
-        updated_replicas: some(updated),
+        updated_replicas: non_zero(updated),
     };
 
     if new != old {

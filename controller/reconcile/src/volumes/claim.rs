@@ -26,17 +26,17 @@ const DISABLED: &str = "the servers have --disable local-path; use another Stora
 
 /// The reconcile state of one PVC.
 struct ClaimState<'a> {
-    c: &'a Context<'a>,
+    context: &'a Context<'a>,
     key: &'a Key,
     claim: &'a PersistentVolumeClaim,
     identity: &'a Arc<Identity>,
     plan: Plan,
 }
 
-pub fn plan(c: &Context<'_>, key: &Key) -> Option<Plan> {
-    let claim = c.view.persistent_volume_claims.get(key)?;
-    let identity = c.view.identity_at(&claims(), key).filter(|identity| !identity.deleting)?;
-    let mut state = ClaimState { c, key, claim, identity, plan: Plan::default() };
+pub fn plan(context: &Context<'_>, key: &Key) -> Option<Plan> {
+    let claim = context.view.persistent_volume_claims.get(key)?;
+    let identity = context.view.identity_at(&claims(), key).filter(|identity| !identity.deleting)?;
+    let mut state = ClaimState { context, key, claim, identity, plan: Plan::default() };
     match volume_name(claim) {
         Some(name) => state.sync_bound(name),
         None => state.sync_unbound(),
@@ -50,12 +50,12 @@ impl ClaimState<'_> {
     }
 
     fn has(&self, annotation: &str) -> bool {
-        self.claim.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(annotation))
+        self.claim.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(annotation))
     }
 
-    fn record_event(&mut self, warning: bool, reason: &'static str, message: String) {
-        let event = note(self.identity, "PersistentVolumeClaim", warning, reason, message);
-        self.plan.actions.extend(event.once(self.c.view));
+    fn record_event(&mut self, is_warning: bool, reason: &'static str, message: String) {
+        let event = note(self.identity, "PersistentVolumeClaim", is_warning, reason, message);
+        self.plan.actions.extend(event.once(self.context.view));
     }
 
     fn change(&mut self, patch: Value) {
@@ -64,7 +64,7 @@ impl ClaimState<'_> {
 
     /// Handles a PVC that names a volume, set by this controller or by the user.
     fn sync_bound(&mut self, name: &str) {
-        let Some(volume) = self.c.view.persistent_volumes.get(&Key::new("", name)) else {
+        let Some(volume) = self.context.view.persistent_volumes.get(&Key::new("", name)) else {
             if self.has(COMPLETED) {
                 self.mark_lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
             }
@@ -74,19 +74,19 @@ impl ClaimState<'_> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         match reference {
             None if !satisfies(volume, self.claim) => {
-                let why = format!(
+                let message = format!(
                     "Cannot bind to requested volume {name:?}: it is too small, or its class, volume mode or access modes do not match"
                 );
-                self.record_event(true, "VolumeMismatch", why);
+                self.record_event(true, "VolumeMismatch", message);
             }
             None => self.bind_volume(volume),
             Some(reference) if !is_for(reference, self.key, self.uid()) => {
                 if self.has(COMPLETED) {
-                    let why = "Two claims are bound to the same volume, this one is bound incorrectly";
-                    self.mark_lost("ClaimMisbound", why);
+                    let message = "Two claims are bound to the same volume, this one is bound incorrectly";
+                    self.mark_lost("ClaimMisbound", message);
                 } else {
-                    let why = format!("volume {name:?} already bound to a different claim.");
-                    self.record_event(true, "FailedBinding", why);
+                    let message = format!("volume {name:?} already bound to a different claim.");
+                    self.record_event(true, "FailedBinding", message);
                 }
             }
             Some(reference) if reference.uid.as_deref().unwrap_or_default().is_empty() => self.bind_volume(volume),
@@ -105,7 +105,8 @@ impl ClaimState<'_> {
 
     /// Gives the PVC the class that its volume has moved to. A condition permits that update, and is removed after it.
     fn follow_class(&mut self, volume: &PersistentVolume) {
-        let has_moved = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FORMER_CLASS));
+        let has_moved =
+            volume.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(FORMER_CLASS));
         let class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
         let Some(class) = class.filter(|_| has_moved) else { return };
 
@@ -129,7 +130,7 @@ impl ClaimState<'_> {
 
     fn change_volume(&mut self, volume: &PersistentVolume, patch: Value) {
         let key = Key::new("", volume.metadata.name.clone().unwrap_or_default());
-        if let Some(identity) = self.c.view.identity_at(&volumes(), &key) {
+        if let Some(identity) = self.context.view.identity_at(&volumes(), &key) {
             self.plan.push(Action::Change { object: identity.clone(), patch });
         }
     }
@@ -147,7 +148,9 @@ impl ClaimState<'_> {
         let mut object = value(self.claim);
         let before = object["status"].take();
         let mut after = before.clone();
-        status.as_object().into_iter().flatten().for_each(|(field, value)| after[field] = value.clone());
+        for (field, value) in status.as_object().into_iter().flatten() {
+            after[field] = value.clone();
+        }
         if before != after {
             object["status"] = after;
             self.plan.push(Action::Update { resource: claims(), object, subresource: Some("status") });
@@ -178,14 +181,14 @@ impl ClaimState<'_> {
         self.set_status(status);
     }
 
-    fn mark_lost(&mut self, reason: &'static str, why: &str) {
-        self.record_event(true, reason, why.into());
+    fn mark_lost(&mut self, reason: &'static str, message: &str) {
+        self.record_event(true, reason, message.into());
         self.set_status(json!({"phase": "Lost"}));
     }
 
     /// Handles a PVC with no volume yet.
     fn sync_unbound(&mut self) {
-        let view = self.c.view;
+        let view = self.context.view;
         let Some(class_name) = class_of(self.claim) else {
             return match view.default_class().and_then(|class| class.metadata.name.as_deref()) {
                 Some(name) => self.change(json!({"spec": {"storageClassName": name}})),
@@ -200,7 +203,7 @@ impl ClaimState<'_> {
 
         let pods = view.pods_with_claim(self.key).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
         let first = pods.min_by_key(|(key, pod)| (pod.node.is_none(), pod.created, *key));
-        let own = || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_taken(volume));
+        let reserved = || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_taken(volume));
         let is_foreign = first.map(|(_, pod)| has_foreign_scheduler(pod));
         // Skiff's scheduler follows the annotation only for a local volume, and overwrites it for the others.
         let is_local = class.is_some_and(|class| class.provisioner == DRIVER);
@@ -214,7 +217,7 @@ impl ClaimState<'_> {
                 }
             }
             // The volume was provisioned for a pod that is gone. The next pod is scheduled to the volume's node.
-            _ if let Some(volume) = own() => self.name(volume),
+            _ if let Some(volume) = reserved() => self.name(volume),
             _ if let Some(node) = selected.and_then(|name| view.nodes.get(&Key::new("", name))) => {
                 self.find(class, Some(node));
             }
@@ -223,19 +226,19 @@ impl ClaimState<'_> {
                 self.change(json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
             }
             Some((pod, None)) => {
-                let why = format!("waiting for pod {} to be scheduled", pod.name);
-                self.record_event(false, "WaitForPodScheduled", why);
+                let message = format!("waiting for pod {} to be scheduled", pod.name);
+                self.record_event(false, "WaitForPodScheduled", message);
             }
             None => {
-                let why = "waiting for first consumer to be created before binding";
-                self.record_event(false, "WaitForFirstConsumer", why.into());
+                let message = "waiting for first consumer to be created before binding";
+                self.record_event(false, "WaitForFirstConsumer", message.into());
             }
         }
     }
 
     /// Binds an existing volume or provisions one. If `node` is set, the volume must be accessible from it.
     fn find(&mut self, class: Option<&StorageClass>, node: Option<&Node>) {
-        let found = self.c.view.volumes_for(self.key, self.claim);
+        let found = self.context.view.volumes_for(self.key, self.claim);
         let best = found.into_iter().find(|volume| node.is_none_or(|node| is_accessible(volume, node)));
         let Some(volume) = best else { return self.provision(class, node) };
         if self.is_taken(volume) { self.name(volume) } else { self.bind_volume(volume) }
@@ -258,32 +261,34 @@ impl ClaimState<'_> {
         let Some(class) = class else {
             let named = class_of(self.claim).filter(|name| !name.is_empty());
             return match named {
-                Some(local_volumes::CLASS) if self.c.view.disabled.local_path => {
+                Some(local_volumes::CLASS) if self.context.view.disabled.local_path => {
                     self.record_event(true, "ProvisioningFailed", DISABLED.into())
                 }
                 Some(name) => {
-                    let why = format!("storageclass.storage.k8s.io {name:?} not found");
-                    self.record_event(true, "ProvisioningFailed", why);
+                    let message = format!("storageclass.storage.k8s.io {name:?} not found");
+                    self.record_event(true, "ProvisioningFailed", message);
                 }
                 None => {
-                    let why = "no persistent volumes available for this claim and no storage class is set";
-                    self.record_event(false, "FailedBinding", why.into());
+                    let message = "no persistent volumes available for this claim and no storage class is set";
+                    self.record_event(false, "FailedBinding", message.into());
                 }
             };
         };
 
         let node_name = node.and_then(|node| node.metadata.name.as_deref());
         match class.provisioner.as_str() {
-            DRIVER if self.c.view.disabled.local_path => self.record_event(true, "ProvisioningFailed", DISABLED.into()),
+            DRIVER if self.context.view.disabled.local_path => {
+                self.record_event(true, "ProvisioningFailed", DISABLED.into())
+            }
             DRIVER => match self.local(class, node) {
                 Ok(action) => self.plan.push(action),
-                Err(why) => self.record_event(true, "ProvisioningFailed", why.into()),
+                Err(cause) => self.record_event(true, "ProvisioningFailed", cause.into()),
             },
             NO_PROVISIONER => {
                 let place = node_name.map(|node| format!(" on node {node}")).unwrap_or_default();
-                let why =
+                let message =
                     format!("no persistent volume available for this claim{place}, and its class has no provisioner");
-                self.record_event(false, "FailedBinding", why);
+                self.record_event(false, "FailedBinding", message);
             }
             provisioner => {
                 // The pod that selected the node may have been replaced on another node.
@@ -296,11 +301,11 @@ impl ClaimState<'_> {
                     }
                     self.change(json!({"metadata": {"annotations": annotations}}));
                 }
-                let why = format!(
+                let message = format!(
                     "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system \
                      administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
                 );
-                self.record_event(false, "ExternalProvisioning", why);
+                self.record_event(false, "ExternalProvisioning", message);
             }
         }
     }

@@ -48,9 +48,10 @@ impl Controller for Volumes {
                 let claim = view.persistent_volume_claims.get(key);
                 let named = claim.and_then(|claim| volume_name(claim)).map(|name| Key::new("", name));
                 // A deleted PVC no longer names its volume, so search the PVs.
-                let all = change.gone.then(|| view.persistent_volumes.iter()).into_iter().flatten();
-                let had = all.filter(|(_, volume)| claim_of(volume).as_ref() == Some(key)).map(|(key, _)| key.clone());
-                [key.clone()].into_iter().chain(named).chain(had).collect()
+                let volumes = change.gone.then(|| view.persistent_volumes.iter()).into_iter().flatten();
+                let previous =
+                    volumes.filter(|(_, volume)| claim_of(volume).as_ref() == Some(key)).map(|(key, _)| key.clone());
+                [key.clone()].into_iter().chain(named).chain(previous).collect()
             }
             "persistentvolumes" => {
                 let claim = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume));
@@ -69,8 +70,9 @@ impl Controller for Volumes {
             }
             // A deleted node can no longer remove volume data.
             _ if change.gone => {
-                let all = view.persistent_volumes.iter();
-                all.filter(|(_, volume)| volume.metadata.deletion_timestamp.is_some())
+                let volumes = view.persistent_volumes.iter();
+                volumes
+                    .filter(|(_, volume)| volume.metadata.deletion_timestamp.is_some())
                     .map(|(key, _)| key.clone())
                     .collect()
             }
@@ -83,7 +85,8 @@ impl Controller for Volumes {
         claims.chain(view.persistent_volumes.iter().map(|(key, _)| key)).cloned().collect()
     }
 
-    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
-        if key.namespace.is_empty() { volume::plan(c, key) } else { claim::plan(c, key) }.unwrap_or_default()
+    fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
+        if key.namespace.is_empty() { volume::plan(context, key) } else { claim::plan(context, key) }
+            .unwrap_or_default()
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn volumes() -> Resource {
 pub(super) fn note(
     object: &Identity,
     kind: &'static str,
-    warning: bool,
+    is_warning: bool,
     reason: &'static str,
     message: String,
 ) -> EventNote {
@@ -28,7 +28,7 @@ pub(super) fn note(
         kind: kind.into(),
         key: Key::clone(key),
         uid: uid.clone(),
-        warning,
+        warning: is_warning,
         reason,
         message,
     }

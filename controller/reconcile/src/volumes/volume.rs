@@ -9,13 +9,13 @@ use skiff_view::claims::{claim_of, is_for, volume_name};
 use skiff_view::{Identity, Key, View};
 use std::sync::Arc;
 
-pub fn plan(c: &Context<'_>, key: &Key) -> Option<Plan> {
+pub fn plan(context: &Context<'_>, key: &Key) -> Option<Plan> {
     let mut plan = Plan::default();
-    let volume = &**c.view.persistent_volumes.get(key)?;
-    let identity = c.view.identity_at(&volumes(), key)?;
+    let volume = &**context.view.persistent_volumes.get(key)?;
+    let identity = context.view.identity_at(&volumes(), key)?;
     let current = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
     let is_deleted = volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
-    let phase = match phase(c.view, key, volume) {
+    let phase = match phase(context.view, key, volume) {
         // A failed reclaim stays Failed until an operator intervenes.
         Some("Released") if current == "Failed" => current,
         phase => phase.unwrap_or(current),
@@ -23,13 +23,13 @@ pub fn plan(c: &Context<'_>, key: &Key) -> Option<Plan> {
 
     if phase != current {
         let mut object = value(volume);
-        object["status"] = json!({"phase": phase, "lastPhaseTransitionTime": time(c.now)});
+        object["status"] = json!({"phase": phase, "lastPhaseTransitionTime": time(context.now)});
         plan.push(Action::Update { resource: volumes(), object, subresource: Some("status") });
     } else if identity.deleting {
-        plan.actions.extend(remove_finalizer(c.view, volume, identity));
+        plan.actions.extend(remove_finalizer(context.view, volume, identity));
     } else if phase == "Released" && is_deleted {
-        plan.actions.extend(reclaim(c, volume, identity));
-    } else if phase == "Bound" && is_first_use(c.view, volume) {
+        plan.actions.extend(reclaim(context, volume, identity));
+    } else if phase == "Bound" && is_first_use(context.view, volume) {
         let patch = json!({"metadata": {"annotations": {USED: "true"}}});
         plan.push(Action::Change { object: identity.clone(), patch });
     }
@@ -71,7 +71,7 @@ fn phase(view: &View, key: &Key, volume: &PersistentVolume) -> Option<&'static s
 }
 
 /// Applies the `Delete` reclaim policy to a released volume.
-fn reclaim(c: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Identity>) -> Vec<Action> {
+fn reclaim(context: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Identity>) -> Vec<Action> {
     if LocalVolume::of(volume).is_some() {
         return vec![Action::Delete {
             resource: volumes(),
@@ -82,15 +82,20 @@ fn reclaim(c: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Identity>)
             grace_seconds: None,
         }];
     }
-    if volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(PROVISIONED_BY)) {
+    if volume.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(PROVISIONED_BY)) {
         // Its provisioner deletes it.
         return Vec::new();
     }
 
-    let why = "the reclaim policy is Delete, but a manually created volume has no provisioner to delete it: delete its data and the object manually";
+    let message = "the reclaim policy is Delete, but a manually created volume has no provisioner to delete it: delete its data and the object manually";
     let mut object = value(volume);
-    object["status"] = json!({"phase": "Failed", "reason": "VolumeFailedDelete", "message": why, "lastPhaseTransitionTime": time(c.now)});
-    let event = note(identity, "PersistentVolume", true, "VolumeFailedDelete", why.into());
+    object["status"] = json!({
+        "phase": "Failed",
+        "reason": "VolumeFailedDelete",
+        "message": message,
+        "lastPhaseTransitionTime": time(context.now),
+    });
+    let event = note(identity, "PersistentVolume", true, "VolumeFailedDelete", message.into());
     vec![Action::Update { resource: volumes(), object, subresource: Some("status") }, Action::Event(event)]
 }
 

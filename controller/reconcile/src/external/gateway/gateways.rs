@@ -14,39 +14,40 @@ use std::collections::BTreeMap;
 
 /// Skiff's GatewayClasses, and whether each is accepted.
 pub fn classes(view: &View) -> impl Iterator<Item = (&Document, Verdict)> {
-    let own = view.gateway_classes.values().filter(|class| class.json["spec"]["controllerName"] == CONTROLLER);
-    own.map(|class| (&**class, without_parameters(&class.json["spec"])))
+    let classes = view.gateway_classes.values().filter(|class| class.json["spec"]["controllerName"] == CONTROLLER);
+    classes.map(|class| (&**class, without_parameters(&class.json["spec"])))
 }
 
 /// The Gateways of Skiff's classes and their ListenerSets, oldest first.
 pub fn all(view: &View) -> Vec<Gateway<'_>> {
     let classes: BTreeMap<_, _> =
         classes(view).map(|(class, accepted)| (class.identity.key.name.as_str(), accepted)).collect();
-    let own = view.gateways.iter().filter_map(|(key, object)| {
+    let served = view.gateways.iter().filter_map(|(key, object)| {
         let spec = &object.json["spec"];
         let from = Referrer { view, kind: "Gateway", key };
         let class = classes.get(str_at(spec, &["gatewayClassName"]))?;
         Some((key, Gateway::new(object, object, class.clone().and_then(|()| GatewaySettings::of(&from, spec)))))
     });
-    let own: BTreeMap<_, _> = own.collect();
+    let served: BTreeMap<_, _> = served.collect();
 
-    if own.is_empty() {
+    if served.is_empty() {
         return Vec::new();
     }
 
-    let mut all: Vec<_> = view.listener_sets.values().filter_map(|set| from_listener_set(view, set, &own)).collect();
-    all.extend(own.into_values());
-    all.sort_by_cached_key(|gateway| (gateway.since(), gateway.is_set(), since(gateway.object)));
+    let mut gateways: Vec<_> =
+        view.listener_sets.values().filter_map(|set| from_listener_set(view, set, &served)).collect();
+    gateways.extend(served.into_values());
+    gateways.sort_by_cached_key(|gateway| (gateway.since(), gateway.is_set(), since(gateway.object)));
 
     let withheld = gateway_conflicts(view);
-    for gateway in &mut all {
+    for gateway in &mut gateways {
         let object = gateway.object;
         let specs = list_at(&object.json, &["spec", "listeners"]);
         gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &withheld)).collect();
     }
 
-    listeners::resolve_conflicts(&mut all);
-    all
+    listeners::resolve_conflicts(&mut gateways);
+    gateways
 }
 
 /// Returns None if the parent is not one of Skiff's Gateways.

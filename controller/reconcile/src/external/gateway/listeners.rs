@@ -159,10 +159,12 @@ pub fn evaluate<'v>(
 
 fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
     let tls: Option<Tls> = read(&spec["tls"])?;
-    let passes = tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
+    let is_passthrough = tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
     match (protocol, tls) {
         (_, Some(tls)) if !tls.options.is_empty() => unsupported("tls.options is not supported; remove it"),
-        (Protocol::Https | Protocol::TlsTerminated, Some(tls)) if !passes && !tls.certificate_refs.is_empty() => {
+        (Protocol::Https | Protocol::TlsTerminated, Some(tls))
+            if !is_passthrough && !tls.certificate_refs.is_empty() =>
+        {
             Ok(tls.certificate_refs)
         }
         (Protocol::Https, _) => unsupported("HTTPS needs tls.certificateRefs, and the mode Terminate"),
@@ -188,10 +190,10 @@ pub fn resolve_conflicts(gateways: &mut [Gateway<'_>]) {
     let mut order = Vec::new();
     for (at, gateway) in gateways.iter_mut().enumerate() {
         let object = gateway.object;
-        let own = gateway.served().cloned().collect::<Vec<_>>();
+        let served = gateway.served().cloned().collect::<Vec<_>>();
         for (index, listener) in gateway.listeners.iter_mut().enumerate() {
             let Ok(new) = &listener.served else { continue };
-            let siblings = || own.iter().filter(|sibling| sibling.socket() == new.socket());
+            let siblings = || served.iter().filter(|sibling| sibling.socket() == new.socket());
             let is_mixed = siblings().any(|sibling| sibling.protocol.transport() != new.protocol.transport());
             if is_mixed || siblings().filter(|sibling| sibling.host == new.host).count() > 1 {
                 listener.served = conflict(is_mixed, object, new.socket());
@@ -250,11 +252,11 @@ fn grant<'v>(
 }
 
 fn conflict<T>(is_protocol_conflict: bool, owner: &Document, port: Socket) -> Verdict<T> {
-    let (reason, what) =
+    let (reason, description) =
         if is_protocol_conflict { ("ProtocolConflict", "another protocol") } else { ("HostnameConflict", "this host") };
     let owner = &owner.identity.key;
     let message = format!(
-        "a listener of {owner} already uses {what} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
+        "a listener of {owner} already uses {description} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
     );
     fault(reason, message)
 }

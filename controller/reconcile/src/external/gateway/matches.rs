@@ -60,14 +60,14 @@ fn path(spec: &MatchSpec) -> Verdict<Match> {
 
 /// Returns the exact matches and appends regular expressions to `patterns`. Only the first entry per name counts.
 fn values(
-    all: &[Value],
+    entries: &[Value],
     normalize: fn(&str) -> String,
     subject: fn(String) -> Subject,
     patterns: &mut Vec<(Subject, Pattern)>,
 ) -> Verdict<Vec<Pair>> {
     let mut seen = BTreeSet::new();
     let mut exact = Vec::new();
-    for entry in all {
+    for entry in entries {
         let name = normalize(str_at(entry, &["name"]));
         let value = str_at(entry, &["value"]);
         match seen.insert(name.clone()) {

@@ -68,7 +68,7 @@ pub fn parts(view: &View) -> BTreeMap<Key, Part> {
 /// The CA bundles that a part references.
 fn ca_names(part: &Part) -> Vec<&String> {
     match part {
-        Part::Listeners(all) => all.iter().flat_map(|listener| listener.clients.iter().flatten()).collect(),
+        Part::Listeners(listeners) => listeners.iter().flat_map(|listener| listener.clients.iter().flatten()).collect(),
         Part::Route(route) => {
             let backends = route.rules.iter().flat_map(|rule| rule.action.backends());
             backends.filter_map(|(_, tls)| tls).flat_map(|tls| tls.authorities.names()).collect()
@@ -82,7 +82,7 @@ fn ca_names(part: &Part) -> Vec<&String> {
 fn mentions(part: &Value, name: &str) -> bool {
     match part {
         Value::Object(fields) => part["name"] == name || fields.values().any(|child| mentions(child, name)),
-        Value::Array(all) => all.iter().any(|child| mentions(child, name)),
+        Value::Array(children) => children.iter().any(|child| mentions(child, name)),
         _ => false,
     }
 }

@@ -45,8 +45,8 @@ enum NameSpec {
 
 /// The Services that a policy targets, each with a port name or None for all ports.
 pub fn targets(policy: &Document) -> impl Iterator<Item = (Key, Option<&str>)> {
-    let all = list_at(&policy.json, &["spec", "targetRefs"]).iter();
-    let services = all.filter(|target| target["kind"] == "Service" && str_at(target, &["group"]).is_empty());
+    let references = list_at(&policy.json, &["spec", "targetRefs"]).iter();
+    let services = references.filter(|target| target["kind"] == "Service" && str_at(target, &["group"]).is_empty());
     services.map(|target| {
         (Key::new(&policy.identity.key.namespace, str_at(target, &["name"])), target["sectionName"].as_str())
     })
@@ -54,8 +54,8 @@ pub fn targets(policy: &Document) -> impl Iterator<Item = (Key, Option<&str>)> {
 
 /// The oldest policy with exactly this target.
 fn oldest<'v>(view: &'v View, service: &'v Key, section: Option<&str>) -> Option<&'v Document> {
-    let all = view.backend_tls_policies.namespace(&service.namespace).map(|(_, policy)| &**policy);
-    let rivals = all.filter(|policy| targets(policy).any(|(key, named)| key == *service && named == section));
+    let policies = view.backend_tls_policies.namespace(&service.namespace).map(|(_, policy)| &**policy);
+    let rivals = policies.filter(|policy| targets(policy).any(|(key, named)| key == *service && named == section));
     rivals.min_by_key(|policy| (since(policy), &policy.identity.key.name))
 }
 

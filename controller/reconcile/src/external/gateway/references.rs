@@ -18,24 +18,28 @@ pub struct Referrer<'v> {
 impl Referrer<'_> {
     /// `other_kind` is the condition reason for a reference to anything but `kind`.
     pub fn resolve(&self, reference: &Value, kind: &str, other_kind: &'static str) -> Verdict<Key> {
-        let own = self.key.namespace.as_str();
-        let key = Key::new(reference["namespace"].as_str().unwrap_or(own), str_at(reference, &["name"]));
+        let own_namespace = self.key.namespace.as_str();
+        let key = Key::new(reference["namespace"].as_str().unwrap_or(own_namespace), str_at(reference, &["name"]));
         let is_of_kind =
             |target: &Value| str_at(target, &["group"]).is_empty() && target["kind"].as_str().unwrap_or(kind) == kind;
         if !is_of_kind(reference) {
             return fault(other_kind, format!("{key} is not a reference to a {kind}, the only supported kind"));
         }
 
-        let is_from = |from: &Value| from["group"] == GROUP && from["kind"] == self.kind && from["namespace"] == own;
+        let is_from =
+            |from: &Value| from["group"] == GROUP && from["kind"] == self.kind && from["namespace"] == own_namespace;
         let is_to = |to: &Value| is_of_kind(to) && (to["name"].is_null() || to["name"] == key.name);
         let grants =
             |spec: &Value| list_at(spec, &["from"]).iter().any(is_from) && list_at(spec, &["to"]).iter().any(is_to);
-        if key.namespace != own
+        if key.namespace != own_namespace
             && !self.view.reference_grants.namespace(&key.namespace).any(|(_, grant)| grants(&grant.json["spec"]))
         {
             return fault(
                 "RefNotPermitted",
-                format!("the {kind} {key} needs a ReferenceGrant in its namespace for {}s in {own}", self.kind),
+                format!(
+                    "the {kind} {key} needs a ReferenceGrant in its namespace for {}s in {own_namespace}",
+                    self.kind
+                ),
             );
         }
         Ok(key)
@@ -57,7 +61,7 @@ impl Referrer<'_> {
     /// The referenced ConfigMaps that contain a certificate, as `NAMESPACE/NAME`, and the error for any other.
     pub fn authorities(&self, references: &[Value], other_kind: &'static str) -> (Vec<String>, Verdict) {
         let mut resolved = Ok(());
-        let all = references.iter().map(|reference| {
+        let outcomes = references.iter().map(|reference| {
             let key = self.resolve(reference, "ConfigMap", other_kind)?;
             match self.view.config_maps.get(&key).and_then(|map| map.ca.as_deref()).is_some_and(has_certificate) {
                 true => Ok(key.to_string()),
@@ -68,7 +72,7 @@ impl Referrer<'_> {
         });
 
         let mut names = Vec::new();
-        for found in all {
+        for found in outcomes {
             match found {
                 Ok(name) => names.push(name),
                 Err(error) => resolved = Err(error),
@@ -96,9 +100,9 @@ fn has_certificate(pem: &str) -> bool {
     blocks.any(|block| block.label == "CERTIFICATE" && block.parse_x509().is_ok())
 }
 
-/// The kind and key of a parent reference in the object `own`. None for another API group.
-pub fn parent<'r>(reference: &'r Value, own: &Key) -> Option<(&'r str, Key)> {
-    let key = Key::new(reference["namespace"].as_str().unwrap_or(&own.namespace), str_at(reference, &["name"]));
+/// The kind and key of a parent reference in the object `child`. None for another API group.
+pub fn parent<'r>(reference: &'r Value, child: &Key) -> Option<(&'r str, Key)> {
+    let key = Key::new(reference["namespace"].as_str().unwrap_or(&child.namespace), str_at(reference, &["name"]));
     (reference["group"].as_str().unwrap_or(GROUP) == GROUP)
         .then(|| (reference["kind"].as_str().unwrap_or("Gateway"), key))
 }

@@ -40,10 +40,10 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
         .enumerate()
         .map(|(at, gateway)| ((gateway.kind(), Key::clone(&gateway.object.identity.key)), at))
         .collect();
-    let all = tables
+    let documents = tables
         .into_iter()
         .flat_map(|(kind, table)| table.iter().map(move |(key, object)| (Referrer { view, kind, key }, object)));
-    all.map(|(from, object)| route(&from, object, gateways, &indexes)).collect()
+    documents.map(|(from, object)| route(&from, object, gateways, &indexes)).collect()
 }
 
 fn route<'v>(
@@ -106,7 +106,11 @@ fn route<'v>(
             let attachments = attached.into_values().map(|at| with_claim_times(at, object)).collect();
             route.served = Some(routing::Route { since: since(object), attachments, rules });
         }
-        Err(error) => route.parents.iter_mut().for_each(|(_, accepted)| *accepted = Err(error.clone())),
+        Err(error) => {
+            for (_, accepted) in route.parents.iter_mut() {
+                *accepted = Err(error.clone());
+            }
+        }
     }
     route
 }

@@ -63,10 +63,10 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
     }
 
     let matches = spec.matches.iter().map(|match_spec| {
-        let when = matches::parse(match_spec)?;
-        *patterns += when.patterns.len();
+        let parsed_match = matches::parse(match_spec)?;
+        *patterns += parsed_match.patterns.len();
         match *patterns {
-            0..=PATTERNS_MAX => Ok(when),
+            0..=PATTERNS_MAX => Ok(parsed_match),
             _ => unsupported(format!("the route has more than {PATTERNS_MAX} regular expressions; split it")),
         }
     });
@@ -77,8 +77,8 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
         terms: terms(from, &spec.timeouts)?,
         ..Action::default()
     };
-    let Some(own) = filters::parse(&spec.filters, backends)? else { return Ok(Rule { matches, action }) };
-    action.filters = own;
+    let Some(rule_filters) = filters::parse(&spec.filters, backends)? else { return Ok(Rule { matches, action }) };
+    action.filters = rule_filters;
 
     for backend in &spec.backend_refs {
         let filters = filters::parse(list_at(backend, &["filters"]), backends)?;
@@ -99,8 +99,8 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
 }
 
 fn replaces_prefix(action: &Action) -> bool {
-    let all = action.shares.iter().map(|share| &share.filters).chain([&action.filters]);
-    all.flat_map(filters::new_paths).any(|new| matches!(new, NewPath::ReplacePrefixMatch { .. }))
+    let filter_sets = action.shares.iter().map(|share| &share.filters).chain([&action.filters]);
+    filter_sets.flat_map(filters::new_paths).any(|new| matches!(new, NewPath::ReplacePrefixMatch { .. }))
 }
 
 fn has_prefix(when: &Match) -> bool {

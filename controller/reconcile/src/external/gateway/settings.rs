@@ -135,13 +135,14 @@ pub fn without_parameters(part: &Value) -> Verdict {
 }
 
 /// An entry without a value leaves the choice to Skiff, and adds nothing to entries that have one.
-fn addresses(all: &[Value]) -> Verdict<Vec<IpAddr>> {
-    if let Some(kind) = all.iter().filter_map(|address| address["type"].as_str()).find(|kind| *kind != "IPAddress") {
+fn addresses(entries: &[Value]) -> Verdict<Vec<IpAddr>> {
+    if let Some(kind) = entries.iter().filter_map(|address| address["type"].as_str()).find(|kind| *kind != "IPAddress")
+    {
         return fault(
             "UnsupportedAddress",
             format!("addresses of the type {kind} are not supported; use a node's IPAddress"),
         );
     }
-    let named = all.iter().map(|address| str_at(address, &["value"])).filter(|text| !text.is_empty());
+    let named = entries.iter().map(|address| str_at(address, &["value"])).filter(|text| !text.is_empty());
     named.map(|text| text.parse().or_else(|_| fault("Invalid", format!("{text:?} is not an IP address")))).collect()
 }
