@@ -15,11 +15,11 @@ pub const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 pub const CPU: usize = 0;
 pub const MEMORY: usize = 1;
 
-/// A pod's requests or a node's allocatable resources. `more` is sorted by name and has no zero entries.
+/// A pod's requests or a node's allocatable resources. `extended` is sorted by name and has no zero entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Amounts {
     pub first: [i64; 3],
-    pub more: Vec<(Box<str>, i64)>,
+    pub extended: Vec<(Box<str>, i64)>,
 }
 
 impl Amounts {
@@ -34,43 +34,43 @@ impl Amounts {
     }
 
     fn slot(&mut self, name: &str) -> &mut i64 {
-        if let Some(i) = FIRST.iter().position(|f| *f == name) {
+        if let Some(i) = FIRST.iter().position(|known| *known == name) {
             return &mut self.first[i];
         }
-        let at = match self.more.binary_search_by(|(n, _)| (**n).cmp(name)) {
+        let at = match self.extended.binary_search_by(|(known, _)| (**known).cmp(name)) {
             Ok(at) => at,
             Err(at) => {
-                self.more.insert(at, (name.into(), 0));
+                self.extended.insert(at, (name.into(), 0));
                 at
             }
         };
-        &mut self.more[at].1
+        &mut self.extended[at].1
     }
 
     pub fn set(&mut self, name: &str, amount: i64) {
         *self.slot(name) = amount;
-        self.more.retain(|(_, n)| *n != 0);
+        self.extended.retain(|(_, amount)| *amount != 0);
     }
 
     pub fn get(&self, name: &str) -> i64 {
-        match FIRST.iter().position(|f| *f == name) {
+        match FIRST.iter().position(|known| *known == name) {
             Some(i) => self.first[i],
-            None => self.more.iter().find(|(n, _)| **n == *name).map_or(0, |(_, n)| *n),
+            None => self.extended.iter().find(|(known, _)| **known == *name).map_or(0, |(_, amount)| *amount),
         }
     }
 
-    fn merge(&mut self, other: &Amounts, how: impl Fn(i64, i64) -> i64) {
+    fn merge(&mut self, other: &Amounts, combine: impl Fn(i64, i64) -> i64) {
         for (i, amount) in other.first.iter().enumerate() {
-            self.first[i] = how(self.first[i], *amount);
+            self.first[i] = combine(self.first[i], *amount);
         }
-        for (name, amount) in &other.more {
+        for (name, amount) in &other.extended {
             let slot = self.slot(name);
-            *slot = how(*slot, *amount);
+            *slot = combine(*slot, *amount);
         }
     }
 
-    pub fn add(&mut self, more: &Amounts) {
-        self.merge(more, i64::saturating_add);
+    pub fn add(&mut self, other: &Amounts) {
+        self.merge(other, i64::saturating_add);
     }
 
     pub fn max(&mut self, other: &Amounts) {
@@ -82,7 +82,9 @@ impl Amounts {
     /// resource sharing within containers.
     pub fn requested_by(spec: &PodSpec) -> Amounts {
         let mut sum = Amounts::default();
-        spec.containers.iter().for_each(|c| sum.add(&container(c)));
+        for regular in &spec.containers {
+            sum.add(&container(regular));
+        }
 
         let mut sidecars = Amounts::default();
         let mut peak = Amounts::default();
@@ -92,9 +94,9 @@ impl Amounts {
                 sidecars.add(&requests);
                 peak.max(&sidecars);
             } else {
-                let mut together = sidecars.clone();
-                together.add(&requests);
-                peak.max(&together);
+                let mut concurrent = sidecars.clone();
+                concurrent.add(&requests);
+                peak.max(&concurrent);
             }
         }
 
@@ -111,8 +113,8 @@ impl Amounts {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
-        let first = FIRST.iter().copied().zip(self.first).filter(|(_, n)| *n != 0);
-        first.chain(self.more.iter().map(|(name, n)| (&**name, *n)))
+        let first = FIRST.iter().copied().zip(self.first).filter(|(_, amount)| *amount != 0);
+        first.chain(self.extended.iter().map(|(name, amount)| (&**name, *amount)))
     }
 }
 
@@ -122,15 +124,15 @@ fn container(container: &Container) -> Amounts {
 
 /// A missing request defaults to the limit.
 fn requirements(resources: &ResourceRequirements) -> Amounts {
-    let both: BTreeMap<_, _> = resources.limits.iter().chain(&resources.requests).flatten().collect();
-    Amounts::of(both)
+    let quantities: BTreeMap<_, _> = resources.limits.iter().chain(&resources.requests).flatten().collect();
+    Amounts::of(quantities)
 }
 
 /// The total requests of many pods. It is wide enough never to overflow, so additions can be reversed exactly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     pub first: [i128; 3],
-    pub more: Vec<(Box<str>, i128)>,
+    pub extended: Vec<(Box<str>, i128)>,
 }
 
 impl Sums {
@@ -139,24 +141,24 @@ impl Sums {
         for (i, amount) in amounts.first.iter().enumerate() {
             self.first[i] += i128::from(*amount) * times;
         }
-        for (name, amount) in &amounts.more {
-            let by = i128::from(*amount) * times;
-            match self.more.binary_search_by(|(n, _)| n.cmp(name)) {
+        for (name, amount) in &amounts.extended {
+            let delta = i128::from(*amount) * times;
+            match self.extended.binary_search_by(|(known, _)| known.cmp(name)) {
                 Ok(at) => {
-                    self.more[at].1 += by;
-                    if self.more[at].1 == 0 {
-                        self.more.remove(at);
+                    self.extended[at].1 += delta;
+                    if self.extended[at].1 == 0 {
+                        self.extended.remove(at);
                     }
                 }
-                Err(at) => self.more.insert(at, (name.clone(), by)),
+                Err(at) => self.extended.insert(at, (name.clone(), delta)),
             }
         }
     }
 
     pub fn get(&self, name: &str) -> i128 {
-        match FIRST.iter().position(|f| *f == name) {
+        match FIRST.iter().position(|known| *known == name) {
             Some(i) => self.first[i],
-            None => self.more.iter().find(|(n, _)| **n == *name).map_or(0, |(_, n)| *n),
+            None => self.extended.iter().find(|(known, _)| **known == *name).map_or(0, |(_, amount)| *amount),
         }
     }
 }
@@ -189,7 +191,7 @@ mod tests {
 
     #[test]
     fn subtraction_reverses_addition_exactly() {
-        let huge = Amounts { first: [i64::MAX; 3], more: vec![("g".into(), i64::MAX)] };
+        let huge = Amounts { first: [i64::MAX; 3], extended: vec![("g".into(), i64::MAX)] };
         let mut sums = Sums::default();
         sums.add(&huge, 1000);
         sums.add(&huge, -1000);

@@ -34,9 +34,11 @@ pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
 
     let mut best = None;
     match state.topology.zones(&class.links, state.nodes.present.len()) {
-        Some(zones) => zones
-            .into_iter()
-            .for_each(|(neighbours, nodes)| improve_best(state, class, nodes.iter().copied(), neighbours, &mut best)),
+        Some(zones) => {
+            for (neighbours, nodes) in zones {
+                improve_best(state, class, nodes.iter().copied(), neighbours, &mut best);
+            }
+        }
         None => improve_best(state, class, (0..state.nodes.outlines.len() as u32).map(NodeId::new), 0, &mut best),
     }
     best.map(|(_, id)| id)
@@ -52,14 +54,14 @@ fn improve_best(
 ) {
     // Preferences can raise a node's score above what its outline suggests. Without them, skip nodes whose best case
     // cannot win.
-    let by_outline = class.facts.preferred.is_empty() && !class.links.can_pull();
+    let can_use_outline = class.facts.preferred.is_empty() && !class.links.can_pull();
     for id in nodes {
         let outline = &state.nodes.outlines[id.index()];
         if !outline.has_capacity(&class.facts.requests) {
             continue;
         }
 
-        if by_outline
+        if can_use_outline
             && best.is_some_and(|(best, _)| best <= Score { neighbours, ..Score::best_case(outline, &class.facts) })
         {
             continue;
@@ -75,15 +77,15 @@ fn improve_best(
 
 /// The first fitting node by name after the last one chosen, wrapping around.
 pub fn next(state: &State, class: &Class, last: Option<&str>) -> Option<NodeId> {
-    let all = &state.nodes.present;
-    let start = last.map_or(0, |last| all.partition_point(|id| *state.nodes.slab[*id].name <= *last));
-    let ring = all[start..].iter().chain(&all[..start]).copied();
+    let present = &state.nodes.present;
+    let start = last.map_or(0, |last| present.partition_point(|id| *state.nodes.slab[*id].name <= *last));
+    let ring = present[start..].iter().chain(&present[..start]).copied();
     ring.into_iter().find(|id| fits(state, class, &state.nodes.slab[*id]))
 }
 
 /// A random fitting node.
 pub fn any(state: &State, class: &Class, random: &mut dyn FnMut() -> u64) -> Option<NodeId> {
-    let fitting: Vec<_> = state.nodes.iter().filter(|(_, n)| fits(state, class, n)).map(|(id, _)| id).collect();
+    let fitting: Vec<_> = state.nodes.iter().filter(|(_, node)| fits(state, class, node)).map(|(id, _)| id).collect();
     let number = random();
     let count = fitting.len() as u64;
     fitting.get((number.checked_rem(count)?) as usize).copied()

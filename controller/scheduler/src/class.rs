@@ -53,9 +53,9 @@ pub struct HostPort {
 
 impl HostPort {
     pub fn conflicts_with(&self, other: &HostPort) -> bool {
-        let any = |address: &str| address == "0.0.0.0" || address == "::";
-        let same = self.address == other.address || any(&self.address) || any(&other.address);
-        self.protocol == other.protocol && self.number == other.number && same
+        let is_wildcard = |address: &str| address == "0.0.0.0" || address == "::";
+        let shares_address = self.address == other.address || is_wildcard(&self.address) || is_wildcard(&other.address);
+        self.protocol == other.protocol && self.number == other.number && shares_address
     }
 }
 
@@ -69,8 +69,8 @@ pub struct NodeSelection {
 
 impl NodeSelection {
     pub fn matches(&self, name: &str, labels: &Labels) -> bool {
-        self.pairs.iter().all(|(k, v)| labels.get(k) == Some(v))
-            && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|t| t.matches(name, labels)))
+        self.pairs.iter().all(|(key, value)| labels.get(key) == Some(value))
+            && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
 
     /// The only nodes that can match, if every term selects nodes by name.
@@ -92,12 +92,12 @@ impl Tolerations {
         let list = spec.tolerations.clone();
         let cordon =
             Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Default::default() };
-        let cordon = list.iter().any(|t| tolerates(t, &cordon));
-        Tolerations { list, cordon }
+        let tolerates_cordon = list.iter().any(|toleration| tolerates(toleration, &cordon));
+        Tolerations { list, cordon: tolerates_cordon }
     }
 
     pub fn tolerate(&self, taint: &Taint) -> bool {
-        self.list.iter().any(|t| tolerates(t, taint))
+        self.list.iter().any(|toleration| tolerates(toleration, taint))
     }
 }
 
@@ -109,8 +109,15 @@ impl PartialEq for Tolerations {
 impl Eq for Tolerations {}
 impl Hash for Tolerations {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        for t in &self.list {
-            (&t.key, &t.operator, &t.value, &t.effect, t.toleration_seconds).hash(state);
+        for toleration in &self.list {
+            (
+                &toleration.key,
+                &toleration.operator,
+                &toleration.value,
+                &toleration.effect,
+                toleration.toleration_seconds,
+            )
+                .hash(state);
         }
     }
 }
@@ -129,18 +136,21 @@ impl PodTerm {
     /// The listed and the selected namespaces are combined, and neither means the pod's own (Kubernetes API reference,
     /// `PodAffinityTerm`). The API server normally merges `matchLabelKeys` into the selector. Merging again is harmless
     /// and covers objects that bypassed it.
-    fn of(term: &PodAffinityTerm, own: &str, labels: &Labels) -> Self {
+    fn of(term: &PodAffinityTerm, own_namespace: &str, labels: &Labels) -> Self {
         let mut namespaces: BTreeSet<_> = term.namespaces.iter().flatten().cloned().collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
-            namespaces.insert(own.to_owned());
+            namespaces.insert(own_namespace.to_owned());
         }
 
-        let same = term.match_label_keys.as_ref();
+        let match_keys = term.match_label_keys.as_ref();
         let differ = term.mismatch_label_keys.as_ref();
         PodTerm {
             namespaces,
-            namespace_selector: term.namespace_selector.as_ref().map(|s| Selector::of(s, labels, None, None)),
-            selector: term.label_selector.as_ref().map(|s| Selector::of(s, labels, same, differ)),
+            namespace_selector: term
+                .namespace_selector
+                .as_ref()
+                .map(|selector| Selector::of(selector, labels, None, None)),
+            selector: term.label_selector.as_ref().map(|selector| Selector::of(selector, labels, match_keys, differ)),
             key: term.topology_key.clone(),
         }
     }
@@ -152,9 +162,9 @@ impl PodTerm {
 
     /// Whether the term selects pods of this class, given its namespace's labels.
     pub fn selects(&self, class: &PodClass, namespace: &Labels) -> bool {
-        let here = self.namespaces.contains(&*class.namespace)
-            || self.namespace_selector.as_ref().is_some_and(|s| s.matches(namespace));
-        here && self.selector.as_ref().is_some_and(|s| s.matches(&class.labels))
+        let is_in_namespace = self.namespaces.contains(&*class.namespace)
+            || self.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespace));
+        is_in_namespace && self.selector.as_ref().is_some_and(|selector| selector.matches(&class.labels))
     }
 }
 
@@ -217,26 +227,34 @@ impl PodClass {
         let labels = Labels::clone(&pod.labels);
 
         let affinity = spec.affinity.as_ref();
-        let near = affinity.and_then(|a| a.pod_affinity.as_ref());
-        let apart = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
-        let term = |t: &PodAffinityTerm| PodTerm::of(t, namespace, &labels);
-        let required_near = near.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-        let required_apart = apart.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-        let wanted_near = near.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let wanted_apart = apart.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+        let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
+        let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+        let term = |term: &PodAffinityTerm| PodTerm::of(term, namespace, &labels);
+        let required_near = near.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
+        let required_apart = apart.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
+        let wanted_near = near.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
+        let wanted_apart = apart.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
         let weighted = [(1, wanted_near), (-1, wanted_apart)].into_iter().flat_map(|(sign, list)| {
-            list.into_iter().flatten().map(move |w| (sign * i64::from(w.weight), &w.pod_affinity_term))
+            list.into_iter()
+                .flatten()
+                .map(move |weighted| (sign * i64::from(weighted.weight), &weighted.pod_affinity_term))
         });
 
-        let (selection, mut preferred) = node_affinity(spec, affinity.and_then(|a| a.node_affinity.as_ref()));
+        let (selection, mut preferred) =
+            node_affinity(spec, affinity.and_then(|affinity| affinity.node_affinity.as_ref()));
         preferred.extend(previous_nodes(pod, view).map(|term| (1, term)));
         let tolerations = Tolerations::of(spec);
 
-        let spread = |hard: bool| {
+        let spread = |is_hard: bool| {
             let constraints = spec.topology_spread_constraints.iter();
-            let all: Vec<_> = constraints.filter(|c| (c.when_unsatisfiable == "DoNotSchedule") == hard).collect();
-            let keys: Vec<_> = all.iter().map(|c| c.topology_key.clone()).collect();
-            all.iter().map(|c| spread(c, &keys, &labels, &selection, &tolerations)).collect::<Vec<_>>()
+            let selected: Vec<_> = constraints
+                .filter(|constraint| (constraint.when_unsatisfiable == "DoNotSchedule") == is_hard)
+                .collect();
+            let keys: Vec<_> = selected.iter().map(|constraint| constraint.topology_key.clone()).collect();
+            selected
+                .iter()
+                .map(|constraint| spread(constraint, &keys, &labels, &selection, &tolerations))
+                .collect::<Vec<_>>()
         };
 
         let mut storage = Storage::of(pod, view);
@@ -248,7 +266,7 @@ impl PodClass {
             ports: ports(spec),
             near: required_near.into_iter().flatten().map(term).collect(),
             apart: required_apart.into_iter().flatten().map(term).collect(),
-            preferred_affinity: weighted.map(|(weight, t)| (weight, term(t))).collect(),
+            preferred_affinity: weighted.map(|(weight, preferred)| (weight, term(preferred))).collect(),
             hard_spread: spread(true),
             soft_spread: spread(false),
             siblings: siblings(pod).filter(|_| spec.topology_spread_constraints.is_empty()),
@@ -281,14 +299,15 @@ fn previous_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
 }
 
 fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelection, Vec<(i64, NodeTerm)>) {
-    let required = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    let preferred = affinity.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+    let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    let preferred =
+        affinity.and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_ref());
     let selection = NodeSelection {
-        pairs: spec.node_selector.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
-        terms: required.map(|r| r.node_selector_terms.iter().map(NodeTerm::of).collect()),
+        pairs: spec.node_selector.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        terms: required.map(|selector| selector.node_selector_terms.iter().map(NodeTerm::of).collect()),
     };
     let preferred = preferred.into_iter().flatten();
-    (selection, preferred.map(|p| (i64::from(p.weight), NodeTerm::of(&p.preference))).collect())
+    (selection, preferred.map(|term| (i64::from(term.weight), NodeTerm::of(&term.preference))).collect())
 }
 
 /// Source: Kubernetes documentation, "Pod Topology Spread Constraints". By default the policies honor affinity and
@@ -300,16 +319,16 @@ fn spread(
     selection: &NodeSelection,
     tolerations: &Tolerations,
 ) -> Spread {
-    let by_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
-    let by_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
-    let same = constraint.match_label_keys.as_ref();
+    let honours_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
+    let honours_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
+    let match_keys = constraint.match_label_keys.as_ref();
     Spread {
         key: constraint.topology_key.clone(),
-        selector: constraint.label_selector.as_ref().map(|s| Selector::of(s, labels, same, None)),
+        selector: constraint.label_selector.as_ref().map(|selector| Selector::of(selector, labels, match_keys, None)),
         eligible: Eligible {
             keys: keys.to_vec(),
-            selection: by_affinity.then(|| selection.clone()),
-            tolerations: by_taints.then(|| tolerations.clone()),
+            selection: honours_affinity.then(|| selection.clone()),
+            tolerations: honours_taints.then(|| tolerations.clone()),
         },
         max_skew: i64::from(constraint.max_skew),
         min_domains: i64::from(constraint.min_domains.unwrap_or(1)),
@@ -338,11 +357,11 @@ fn siblings(pod: &Pod) -> Option<Spread> {
 
 fn ports(spec: &PodSpec) -> Vec<HostPort> {
     let containers = spec.containers.iter().chain(&spec.init_containers);
-    let ports = containers.flat_map(|c| &c.ports).filter_map(|p| {
+    let ports = containers.flat_map(|container| &container.ports).filter_map(|port| {
         Some(HostPort {
-            number: p.host_port.filter(|n| *n > 0)?,
-            address: p.host_ip.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| "0.0.0.0".into()),
-            protocol: p.protocol.clone().unwrap_or_else(|| "TCP".into()),
+            number: port.host_port.filter(|number| *number > 0)?,
+            address: port.host_ip.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| "0.0.0.0".into()),
+            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
         })
     });
     ports.collect()

@@ -50,10 +50,11 @@ impl CounterQuery {
     /// counted because they hold the term.
     pub fn counts(&self, class: &PodClass, namespace: &Labels) -> bool {
         match &self.counted {
-            Counted::Selected(terms) => terms.iter().all(|t| t.selects(class, namespace)),
+            Counted::Selected(terms) => terms.iter().all(|term| term.selects(class, namespace)),
             Counted::Carriers(..) => false,
             Counted::Spread { namespace, selector, .. } => {
-                class.namespace == *namespace && selector.as_ref().is_some_and(|s| s.matches(&class.labels))
+                class.namespace == *namespace
+                    && selector.as_ref().is_some_and(|selector| selector.matches(&class.labels))
             }
         }
     }
@@ -70,9 +71,9 @@ impl CounterQuery {
 
 /// The terms that a placed pod imposes on others.
 pub fn carried(class: &PodClass) -> impl Iterator<Item = (&PodTerm, Role)> {
-    let apart = class.apart.iter().map(|t| (t, Role::Apart));
-    let near = class.near.iter().map(|t| (t, Role::Pull(REQUIRED_WEIGHT)));
-    apart.chain(near).chain(class.preferred_affinity.iter().map(|(weight, t)| (t, Role::Pull(*weight))))
+    let apart = class.apart.iter().map(|term| (term, Role::Apart));
+    let near = class.near.iter().map(|term| (term, Role::Pull(REQUIRED_WEIGHT)));
+    apart.chain(near).chain(class.preferred_affinity.iter().map(|(weight, term)| (term, Role::Pull(*weight))))
 }
 
 /// The pod counts of one query, by topology domain.
@@ -118,18 +119,18 @@ impl Counter {
     }
 
     /// Adds or removes a node in its domain, for spread counters.
-    pub fn node(&mut self, node: &Node, added: bool) {
+    pub fn node(&mut self, node: &Node, is_added: bool) {
         if matches!(self.query.counted, Counted::Spread { .. })
             && let Some(domain) = self.domain(node)
         {
-            self.domains.node(domain, added);
+            self.domains.node(domain, is_added);
         }
     }
 
     /// Adds or removes pods of a counted class on a node. Returns true if the count changed.
-    pub fn pods(&mut self, node: &Node, pods: PodCount, added: bool) -> bool {
-        let spread = matches!(self.query.counted, Counted::Spread { .. });
-        let number = if spread { pods.pods - pods.ending } else { pods.pods };
+    pub fn pods(&mut self, node: &Node, pods: PodCount, is_added: bool) -> bool {
+        let is_spread = matches!(self.query.counted, Counted::Spread { .. });
+        let number = if is_spread { pods.pods - pods.ending } else { pods.pods };
         if number == 0 {
             return false;
         }
@@ -137,14 +138,14 @@ impl Counter {
 
         let count = self.counts.entry(domain).or_default();
         let before = *count;
-        *count = if added { before + number } else { before - number };
+        *count = if is_added { before + number } else { before - number };
         let after = *count;
         if after == 0 {
             self.counts.remove(&domain);
         }
 
-        self.total = if added { self.total + u64::from(number) } else { self.total - u64::from(number) };
-        if spread {
+        self.total = if is_added { self.total + u64::from(number) } else { self.total - u64::from(number) };
+        if is_spread {
             self.domains.pods(domain, before, after);
         }
         true
@@ -158,13 +159,13 @@ impl Counter {
 /// Whether a node is eligible for a spread constraint. A cordon is treated as its taint.
 fn is_eligible(eligible: &Eligible, node: &Node, labels: &Labels) -> bool {
     let Some(facts) = &node.facts else { return false };
-    let by_taints = eligible.tolerations.as_ref().is_none_or(|tolerations| {
+    let tolerates_taints = eligible.tolerations.as_ref().is_none_or(|tolerations| {
         (!facts.cordoned || tolerations.cordon)
-            && facts.taints.iter().all(|t| t.effect == "PreferNoSchedule" || tolerations.tolerate(t))
+            && facts.taints.iter().all(|taint| taint.effect == "PreferNoSchedule" || tolerations.tolerate(taint))
     });
-    by_taints
+    tolerates_taints
         && eligible.keys.iter().all(|key| labels.contains_key(key))
-        && eligible.selection.as_ref().is_none_or(|s| s.matches(&node.name, labels))
+        && eligible.selection.as_ref().is_none_or(|selection| selection.matches(&node.name, labels))
 }
 
 /// The domains of a spread counter, with a histogram of their pod counts for finding the minimum quickly.
@@ -187,18 +188,18 @@ impl Domains {
     }
 
     fn leave(&mut self, pods: u32) {
-        if let Some(n) = self.by_pods.get_mut(&pods) {
-            *n -= 1;
-            if *n == 0 {
+        if let Some(count) = self.by_pods.get_mut(&pods) {
+            *count -= 1;
+            if *count == 0 {
                 self.by_pods.remove(&pods);
             }
         }
     }
 
-    fn node(&mut self, domain: DomainId, added: bool) {
+    fn node(&mut self, domain: DomainId, is_added: bool) {
         let pods = self.pods.get(&domain).copied().unwrap_or(0);
         let nodes = self.nodes.entry(domain).or_default();
-        if added {
+        if is_added {
             *nodes += 1;
             if *nodes == 1 {
                 *self.by_pods.entry(pods).or_default() += 1;

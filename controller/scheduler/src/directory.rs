@@ -54,7 +54,7 @@ impl Directory {
 
     pub fn remove_counter(&mut self, id: CounterId, address: Address) {
         if let Some(counters) = self.counters.get_mut(&address) {
-            counters.retain(|c| *c != id);
+            counters.retain(|counter| *counter != id);
             if counters.is_empty() {
                 self.counters.remove(&address);
             }
@@ -62,17 +62,18 @@ impl Directory {
     }
 
     /// The classes that a counter at this address may match.
-    pub fn classes(&self, at: Address, all: &Slab<ClassId, Class>) -> Vec<ClassId> {
+    pub fn classes(&self, at: Address, classes: &Slab<ClassId, Class>) -> Vec<ClassId> {
         match at {
             Some(address) => self.classes.get(&address).into_iter().flatten().copied().collect(),
-            None => all.iter().map(|(id, _)| id).collect(),
+            None => classes.iter().map(|(id, _)| id).collect(),
         }
     }
 
     /// The counters that may match a class.
     pub fn counters(&self, facts: &PodClass) -> Vec<CounterId> {
-        let own = facts.labels.iter().map(|(key, value)| Some(address(key, value)));
-        let mut found: Vec<_> = own.chain([None]).filter_map(|at| self.counters.get(&at)).flatten().copied().collect();
+        let addresses = facts.labels.iter().map(|(key, value)| Some(address(key, value)));
+        let mut found: Vec<_> =
+            addresses.chain([None]).filter_map(|at| self.counters.get(&at)).flatten().copied().collect();
         found.sort();
         found.dedup();
         found

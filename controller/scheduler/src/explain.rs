@@ -34,7 +34,9 @@ pub fn explain(state: &State, class: &Class) -> String {
 
     // Some distinct reasons have the same message.
     let mut messages: BTreeMap<String, usize> = BTreeMap::new();
-    counts.into_iter().for_each(|(reason, count)| *messages.entry(reason.to_string()).or_default() += count);
+    for (reason, count) in counts {
+        *messages.entry(reason.to_string()).or_default() += count;
+    }
     let reasons = messages.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     message(state.nodes.present.len(), reasons, helpful)
 }
@@ -106,9 +108,9 @@ impl Scheduler {
             NodeEvaluation { node: node.name.to_string(), score, against, obstacle }
         };
 
-        let mut all: Vec<_> = state.nodes.iter().map(evaluation).collect();
-        all.sort_by(|a, b| (a.score.is_none(), a.score, &a.node).cmp(&(b.score.is_none(), b.score, &b.node)));
-        Some(all)
+        let mut evaluations: Vec<_> = state.nodes.iter().map(evaluation).collect();
+        evaluations.sort_by(|a, b| (a.score.is_none(), a.score, &a.node).cmp(&(b.score.is_none(), b.score, &b.node)));
+        Some(evaluations)
     }
 }
 

@@ -35,20 +35,20 @@ impl PodFacts {
         Some(PodFacts {
             placement: placement(pod)?,
             uid: pod.identity.uid.clone(),
-            created_s: pod.created.map_or(i64::MIN, |t| t.as_second()),
+            created_s: pod.created.map_or(i64::MIN, |time| time.as_second()),
             class: PodClass::of(pod, view),
         })
     }
 }
 
 fn placement(pod: &Pod) -> Option<Placement> {
-    let ending = pod.is_deleting();
+    let is_ending = pod.is_deleting();
     if let Some(node) = &pod.node {
-        return (!pod.is_finished()).then(|| Placement::On { node: node.to_string(), ending });
+        return (!pod.is_finished()).then(|| Placement::On { node: node.to_string(), ending: is_ending });
     }
-    let gated = !pod.spec.scheduling_gates.is_empty();
-    let waits = Strategy::of(&pod.spec).is_some() && !gated && !ending && &*pod.phase == "Pending";
-    waits.then_some(Placement::Waiting)
+    let is_gated = !pod.spec.scheduling_gates.is_empty();
+    let is_waiting = Strategy::of(&pod.spec).is_some() && !is_gated && !is_ending && &*pod.phase == "Pending";
+    is_waiting.then_some(Placement::Waiting)
 }
 
 /// The scheduler's data about a node.
@@ -72,7 +72,7 @@ impl NodeFacts {
         }
 
         let spec = node.spec.as_ref();
-        let amounts = node.status.as_ref().and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()));
+        let amounts = node.status.as_ref().and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
         let mut allocatable = Amounts::of(amounts.into_iter().flatten());
         let pods_max = allocatable.get("pods");
         allocatable.set("pods", 0);
@@ -80,7 +80,7 @@ impl NodeFacts {
         Some(NodeFacts {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints: taints(node),
-            cordoned: spec.and_then(|s| s.unschedulable) == Some(true),
+            cordoned: spec.and_then(|spec| spec.unschedulable) == Some(true),
             allocatable,
             pods_max,
             images: Images::of_node(node),

@@ -109,8 +109,9 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         if facts.cordoned && !class.tolerations.cordon {
             return reject(Reason::Cordoned);
         }
-        let hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
-        let untolerated = facts.taints.iter().filter(|taint| hard(&taint.effect) && !class.tolerations.tolerate(taint));
+        let is_hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
+        let untolerated =
+            facts.taints.iter().filter(|taint| is_hard(&taint.effect) && !class.tolerations.tolerate(taint));
         let reasons = untolerated.map(|taint| Reason::of_taint(&taint.key));
         if let Some(reason) = reasons.min_by_key(|reason| *reason == Reason::Taint)
             && !bug!("taints_ignored")
@@ -144,7 +145,7 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         }
     }
 
-    for (name, requested) in class.requests.more.iter().filter(|(_, requested)| *requested > 0) {
+    for (name, requested) in class.requests.extended.iter().filter(|(_, requested)| *requested > 0) {
         let allocatable = node.allocatable.get(name);
         if *requested > allocatable {
             fits = reject(Reason::NeverEnough(name));

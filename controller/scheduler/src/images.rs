@@ -30,10 +30,10 @@ fn hash(name: &str) -> u64 {
 
 impl Images {
     fn named<'a>(names: impl Iterator<Item = &'a String>) -> Images {
-        let mut all: Vec<u64> = names.filter(|name| !name.is_empty()).map(|name| hash(name)).collect();
-        all.sort_unstable();
-        all.dedup();
-        Images(all)
+        let mut hashes: Vec<u64> = names.filter(|name| !name.is_empty()).map(|name| hash(name)).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        Images(hashes)
     }
 
     pub fn of_pod(spec: &PodSpec) -> Images {
@@ -42,14 +42,14 @@ impl Images {
 
     /// The large images in a node's `status.images`.
     pub fn of_node(node: &Node) -> Images {
-        let all = node.status.iter().flat_map(|status| status.images.iter().flatten());
-        let large = all.filter(|image| image.size_bytes >= Some(LARGE_BYTES));
+        let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
+        let large = images.filter(|image| image.size_bytes >= Some(LARGE_BYTES));
         Images::named(large.flat_map(|image| image.names.iter().flatten()))
     }
 
     /// How many of these a node has.
-    pub fn count_in(&self, there: &Images) -> u32 {
-        self.0.iter().filter(|image| there.0.binary_search(image).is_ok()).count() as u32
+    pub fn count_in(&self, on_node: &Images) -> u32 {
+        self.0.iter().filter(|image| on_node.0.binary_search(image).is_ok()).count() as u32
     }
 
     pub fn sketch(&self) -> Sketch {
@@ -57,7 +57,7 @@ impl Images {
     }
 
     /// An upper bound on how many of these a node has.
-    pub fn max_count_in(&self, there: Sketch) -> u32 {
-        if there.0 == 0 { 0 } else { self.0.iter().filter(|image| there.0 & bit(**image) != 0).count() as u32 }
+    pub fn max_count_in(&self, on_node: Sketch) -> u32 {
+        if on_node.0 == 0 { 0 } else { self.0.iter().filter(|image| on_node.0 & bit(**image) != 0).count() as u32 }
     }
 }

@@ -43,17 +43,17 @@ pub struct Links {
 impl Links {
     /// The counters that this class holds references to.
     pub fn referenced(&self) -> impl Iterator<Item = CounterId> {
-        let hard = self.hard.iter().map(|h| h.counter);
+        let hard = self.hard.iter().map(|spread| spread.counter);
         let lists = [&self.near, &self.apart, &self.soft, &self.carries];
-        let others = self.wishes.iter().map(|(_, c)| *c).chain(self.siblings);
+        let others = self.wishes.iter().map(|(_, counter)| *counter).chain(self.siblings);
         lists.into_iter().flatten().copied().chain(hard).chain(others)
     }
 
     /// The counters read when evaluating a node.
     pub fn read(&self) -> impl Iterator<Item = CounterId> {
         let lists = [&self.near, &self.apart, &self.repelled_by, &self.soft];
-        let pulls = self.wishes.iter().chain(&self.pulled_by).map(|(_, c)| *c).chain(self.siblings);
-        lists.into_iter().flatten().copied().chain(self.hard.iter().map(|h| h.counter)).chain(pulls)
+        let pulls = self.wishes.iter().chain(&self.pulled_by).map(|(_, counter)| *counter).chain(self.siblings);
+        lists.into_iter().flatten().copied().chain(self.hard.iter().map(|spread| spread.counter)).chain(pulls)
     }
 
     /// Links a counter to the class. Returns true if it affects the class's placement.
@@ -84,9 +84,9 @@ impl Links {
     /// Undoes [`Links::link`].
     pub fn unlink(&mut self, id: CounterId) {
         let before = self.repelled_by.len() + self.pulled_by.len();
-        self.counted_by.retain(|c| *c != id);
-        self.repelled_by.retain(|c| *c != id);
-        self.pulled_by.retain(|(_, c)| *c != id);
+        self.counted_by.retain(|counter| *counter != id);
+        self.repelled_by.retain(|counter| *counter != id);
+        self.pulled_by.retain(|(_, counter)| *counter != id);
         self.version += u64::from(before != self.repelled_by.len() + self.pulled_by.len());
     }
 
@@ -96,7 +96,9 @@ impl Links {
             Links { counted_by: Vec::new(), repelled_by: Vec::new(), pulled_by: Vec::new(), ..self.clone() };
         links.version += 1;
         let carried = std::mem::take(&mut links.carries);
-        carried.into_iter().for_each(|id| links.carry(id));
+        for id in carried {
+            links.carry(id);
+        }
         links
     }
 
@@ -112,7 +114,7 @@ impl Links {
 
     #[cfg(test)]
     pub fn parts(&self) -> [Vec<CounterId>; 4] {
-        let pulls = self.pulled_by.iter().map(|(_, c)| *c).collect();
+        let pulls = self.pulled_by.iter().map(|(_, counter)| *counter).collect();
         [self.counted_by.clone(), self.repelled_by.clone(), pulls, self.referenced().collect()]
     }
 

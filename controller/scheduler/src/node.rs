@@ -40,7 +40,7 @@ pub struct Node {
 
 impl Node {
     pub fn value(&self, key: KeyId) -> Option<DomainId> {
-        self.values.iter().find(|(k, _)| *k == key).map(|(_, v)| *v)
+        self.values.iter().find(|(known, _)| *known == key).map(|(_, domain)| *domain)
     }
 }
 
@@ -61,10 +61,10 @@ pub struct Outline {
 
 impl Outline {
     fn of(node: &Node) -> Self {
-        let narrow = |n: i128| i64::try_from(n).unwrap_or(if n < 0 { i64::MIN } else { i64::MAX });
-        let all: [usize; FIRST.len()] = std::array::from_fn(|i| i);
+        let narrow = |amount: i128| i64::try_from(amount).unwrap_or(if amount < 0 { i64::MIN } else { i64::MAX });
+        let indexes: [usize; FIRST.len()] = std::array::from_fn(|i| i);
         Outline {
-            free: all.map(|i| narrow(i128::from(node.allocatable.first[i]) - node.requested.first[i])),
+            free: indexes.map(|i| narrow(i128::from(node.allocatable.first[i]) - node.requested.first[i])),
             taken: [CPU, MEMORY].map(|i| node.requested.first[i] as f64),
             has: [CPU, MEMORY].map(|i| node.allocatable.first[i].max(1) as f64),
             pods: node.pods,
@@ -76,8 +76,8 @@ impl Outline {
 
     /// A quick capacity check of the fixed-slot resources. If it fails, so does [`crate::fit::check`].
     pub fn has_capacity(&self, requests: &Amounts) -> bool {
-        let enough = requests.first.iter().zip(self.free).all(|(wanted, free)| *wanted <= free || *wanted <= 0);
-        enough && i64::from(self.pods) < self.pods_max
+        let has_enough = requests.first.iter().zip(self.free).all(|(wanted, free)| *wanted <= free || *wanted <= 0);
+        has_enough && i64::from(self.pods) < self.pods_max
     }
 
     /// The higher of CPU and memory utilization with these requests added, in thousandths.
@@ -140,10 +140,10 @@ impl Nodes {
         let was_present = node.facts.is_some();
         let is_present = facts.is_some();
 
-        node.plain = facts.as_ref().is_some_and(|f| f.taints.is_empty() && !f.cordoned);
-        node.allocatable = facts.as_ref().map(|f| f.allocatable.clone()).unwrap_or_default();
-        node.pods_max = facts.as_ref().map_or(0, |f| f.pods_max);
-        node.images = facts.as_ref().map(|f| f.images.sketch()).unwrap_or_default();
+        node.plain = facts.as_ref().is_some_and(|facts| facts.taints.is_empty() && !facts.cordoned);
+        node.allocatable = facts.as_ref().map(|facts| facts.allocatable.clone()).unwrap_or_default();
+        node.pods_max = facts.as_ref().map_or(0, |facts| facts.pods_max);
+        node.images = facts.as_ref().map(|facts| facts.images.sketch()).unwrap_or_default();
         node.facts = facts;
         if !is_present {
             node.rank = 0;

@@ -90,17 +90,21 @@ impl Order {
 
     /// Re-evaluates the nodes that changed.
     fn refresh(&mut self, state: &State, class: &Class) {
-        let Some(changed) = self.changed(state, class) else {
+        let Some(changed) = self.changed_nodes(state, class) else {
             *self = Order { used: self.used, ..Order::new(state, class) };
             return;
         };
-        changed.into_iter().for_each(|id| self.reevaluate(state, class, id));
+        for id in changed {
+            self.reevaluate(state, class, id);
+        }
         self.seen = state.log.end();
-        self.counters.iter_mut().for_each(|(id, seen)| *seen = state.topology.counters[*id].log.end());
+        for (id, seen) in self.counters.iter_mut() {
+            *seen = state.topology.counters[*id].log.end();
+        }
     }
 
     /// The nodes to re-evaluate, or None if a rebuild is needed or cheaper.
-    fn changed(&self, state: &State, class: &Class) -> Option<Vec<NodeId>> {
+    fn changed_nodes(&self, state: &State, class: &Class) -> Option<Vec<NodeId>> {
         let nodes = state.nodes.present.len();
         if self.basis != Basis::of(state, class) || self.entries > 2 * nodes + 64 {
             return None;
@@ -122,7 +126,7 @@ impl Order {
         self.versions[id.index()] += 1;
 
         // A removed node belongs to an earlier epoch.
-        let Some(node) = state.nodes.slab.get(id).filter(|n| n.facts.is_some()) else { return };
+        let Some(node) = state.nodes.slab.get(id).filter(|node| node.facts.is_some()) else { return };
         let Some(score) = evaluate(state, class, id, node, Part::Fine) else { return };
         let group = self.group(domains_of(node, &self.keys));
         self.groups.resize_with(self.groups.len().max(group + 1), BinaryHeap::new);
@@ -144,7 +148,7 @@ impl Order {
             let Some(Reverse((score, id, _))) = group.peek() else { continue };
             let Ok(pull) = state.topology.read(&class.links, &state.nodes.slab[*id], Part::Coarse) else { continue };
             let candidate = (score.plus(pull), *id);
-            if best.is_none_or(|b| candidate < b) {
+            if best.is_none_or(|best| candidate < best) {
                 best = Some(candidate);
             }
         }
@@ -160,13 +164,13 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// The best node for a class. `more` means that more of its pods are pending, so building a ranking pays off.
-    pub fn best(&mut self, state: &State, class: &Class, more: bool) -> Option<NodeId> {
+    /// The best node for a class. `has_more` means that more of its pods are pending, so building a ranking pays off.
+    pub fn best(&mut self, state: &State, class: &Class, has_more: bool) -> Option<NodeId> {
         self.clock += 1;
         // Remove it while in use, so that a panic leaves no half-updated ranking.
         let mut order = match self.by_class.remove(&class.id) {
             Some(order) => order,
-            None if more && self.try_reserve_slot() => Order::new(state, class),
+            None if has_more && self.try_reserve_slot() => Order::new(state, class),
             None => return scan(state, class),
         };
 
@@ -182,7 +186,7 @@ impl Orders {
         if self.by_class.len() < ORDERS_MAX {
             return true;
         }
-        let oldest = self.by_class.iter().min_by_key(|(_, o)| o.used).map(|(id, o)| (*id, o.used));
+        let oldest = self.by_class.iter().min_by_key(|(_, order)| order.used).map(|(id, order)| (*id, order.used));
         let Some((id, _)) = oldest.filter(|(_, used)| self.clock - used > UNUSED_MAX) else { return false };
         self.by_class.remove(&id);
         true

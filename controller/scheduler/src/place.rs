@@ -93,7 +93,8 @@ impl Scheduler {
     }
 
     pub(crate) fn assume(&mut self, id: PodId, node: NodeId) -> Decision {
-        let (key, uid, class) = self.name(id);
+        let (key, uid) = self.key_and_uid(id);
+        let class = self.pods[id].class;
         self.reserve_devices(id, node);
         self.leave(id);
         self.enter(id, PodState::Assumed(node));
@@ -109,7 +110,7 @@ impl Scheduler {
 
     fn fail_pod(&mut self, id: PodId, now: Duration) -> Option<Decision> {
         let message = "the scheduler failed on this pod; see its log. This is a bug in Skiff, please report it";
-        let (key, uid, _) = self.name(id);
+        let (key, uid) = self.key_and_uid(id);
         self.leave(id);
         self.enter(id, PodState::Backoff(now + back_off(u32::MAX)));
         let previous = self.pods[id].reported.replace(message.into());
@@ -121,13 +122,14 @@ impl Scheduler {
     fn report_unschedulable(&mut self, budget: usize, decided: &mut Vec<Decision>) {
         while decided.len() < budget {
             let Some(id) = self.queue.next_unreported() else { break };
-            let Some(pod) = self.pods.get(id).filter(|p| p.place == PodState::Waiting) else { continue };
-            let Some(message) = self.queue.message(pod.class).filter(|m| pod.reported.as_ref() != Some(*m)).cloned()
+            let Some(pod) = self.pods.get(id).filter(|pod| pod.place == PodState::Waiting) else { continue };
+            let Some(message) =
+                self.queue.message(pod.class).filter(|message| pod.reported.as_ref() != Some(*message)).cloned()
             else {
                 continue;
             };
 
-            let (pod, uid, _) = self.name(id);
+            let (pod, uid) = self.key_and_uid(id);
             decided.push(Decision::Unschedulable { pod, uid, message: message.to_string() });
             self.pods[id].reported = Some(message);
         }
@@ -142,9 +144,9 @@ impl Scheduler {
         }
     }
 
-    fn name(&self, id: PodId) -> (Key, String, ClassId) {
+    fn key_and_uid(&self, id: PodId) -> (Key, String) {
         let pod = &self.pods[id];
-        (Key::clone(&pod.key), pod.uid.clone(), pod.class)
+        (Key::clone(&pod.key), pod.uid.clone())
     }
 
     /// Unparks the classes that a change may have made schedulable.
@@ -165,8 +167,12 @@ impl Scheduler {
             }
         }
 
-        seen.into_iter().for_each(|class| self.queue.seen(class, end));
-        woken.into_iter().for_each(|class| self.queue.unpark(class));
+        for class in seen {
+            self.queue.seen(class, end);
+        }
+        for class in woken {
+            self.queue.unpark(class);
+        }
     }
 }
 

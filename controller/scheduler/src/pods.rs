@@ -48,23 +48,35 @@ impl Scheduler {
     /// Resyncs from the entire view, at startup or after missed changes. Assumptions are retained unless the view
     /// contradicts them.
     pub fn reset(&mut self, view: &View) {
-        let gone = |name: &String| view.namespaces.get(&Key::new("", name.as_str())).is_none();
-        let namespaces: Vec<_> = self.state.namespaces.keys().filter(|n| gone(n)).cloned().collect();
-        namespaces.iter().for_each(|name| self.state.set_namespace(name, None));
-        view.namespaces.iter().for_each(|(key, _)| self.sync_namespace(view, key));
+        let is_gone = |name: &String| view.namespaces.get(&Key::new("", name.as_str())).is_none();
+        let namespaces: Vec<_> = self.state.namespaces.keys().filter(|name| is_gone(name)).cloned().collect();
+        for name in &namespaces {
+            self.state.set_namespace(name, None);
+        }
+        for (key, _) in view.namespaces.iter() {
+            self.sync_namespace(view, key);
+        }
 
-        let nodes: Vec<_> = self.state.nodes.iter().map(|(_, n)| Key::new("", &*n.name)).collect();
-        nodes.iter().chain(view.nodes.iter().map(|(key, _)| key)).for_each(|key| self.sync_node(view, key));
+        let nodes: Vec<_> = self.state.nodes.iter().map(|(_, node)| Key::new("", &*node.name)).collect();
+        for key in nodes.iter().chain(view.nodes.iter().map(|(key, _)| key)) {
+            self.sync_node(view, key);
+        }
 
         let gone: Vec<_> = self.by_key.keys().filter(|key| view.pods.get(key).is_none()).cloned().collect();
-        gone.iter().for_each(|key| self.sync_pod(key, None));
-        view.pods.iter().for_each(|(key, pod)| self.sync_pod(key, PodFacts::of(pod, view)));
+        for key in &gone {
+            self.sync_pod(key, None);
+        }
+        for (key, pod) in view.pods.iter() {
+            self.sync_pod(key, PodFacts::of(pod, view));
+        }
 
         self.devices.reset(view);
         self.retry_claim_users(|_| true);
 
         self.budgets.clear();
-        view.disruption_budgets.iter().for_each(|(key, _)| self.sync_budget(view, key));
+        for (key, _) in view.disruption_budgets.iter() {
+            self.sync_budget(view, key);
+        }
     }
 
     /// Applies changes. The view may already be ahead of them.
@@ -73,7 +85,7 @@ impl Scheduler {
         for change in changes {
             match (change.resource.group.as_str(), change.resource.plural.as_str()) {
                 ("", "pods") => {
-                    self.sync_pod(&change.key, view.pods.get(&change.key).and_then(|p| PodFacts::of(p, view)))
+                    self.sync_pod(&change.key, view.pods.get(&change.key).and_then(|pod| PodFacts::of(pod, view)))
                 }
                 ("", "nodes") => self.sync_node(view, &change.key),
                 ("", "namespaces") => self.sync_namespace(view, &change.key),
@@ -90,8 +102,9 @@ impl Scheduler {
                 }
                 ("resource.k8s.io", "resourceclaims") => {
                     let is_freed = self.devices.sync_claim(view, &change.key);
-                    view.pods_with_devices(&change.key)
-                        .for_each(|(key, pod)| self.sync_pod(key, PodFacts::of(pod, view)));
+                    for (key, pod) in view.pods_with_devices(&change.key) {
+                        self.sync_pod(key, PodFacts::of(pod, view));
+                    }
                     self.retry_claim_users(|claim| is_freed || *claim == change.key);
                 }
                 ("resource.k8s.io", "resourceslices") => {
@@ -107,7 +120,9 @@ impl Scheduler {
         }
 
         if drivers_changed {
-            view.unbound_claims().for_each(|claim| self.sync_claim(view, claim));
+            for claim in view.unbound_claims() {
+                self.sync_claim(view, claim);
+            }
         }
     }
 
@@ -118,14 +133,20 @@ impl Scheduler {
 
     /// Re-reads the pods that use a changed PVC.
     fn sync_claim(&mut self, view: &View, claim: &Key) {
-        view.pods_with_claim(claim).for_each(|(key, pod)| self.sync_pod(key, PodFacts::of(pod, view)));
+        for (key, pod) in view.pods_with_claim(claim) {
+            self.sync_pod(key, PodFacts::of(pod, view));
+        }
     }
 
     /// A PV or StorageClass changed. Re-reads the bound PVC, or else all unbound ones.
     fn sync_storage(&mut self, view: &View, key: &Key) {
         match view.persistent_volumes.get(key).and_then(|volume| claim_of(volume)) {
             Some(claim) => self.sync_claim(view, &claim),
-            None => view.unbound_claims().for_each(|claim| self.sync_claim(view, claim)),
+            None => {
+                for claim in view.unbound_claims() {
+                    self.sync_claim(view, claim);
+                }
+            }
         }
     }
 
@@ -153,14 +174,14 @@ impl Scheduler {
     }
 
     fn sync_namespace(&mut self, view: &View, key: &Key) {
-        let labels = view.namespaces.get(key).map(|n| n.metadata.labels.clone().unwrap_or_default());
+        let labels = view.namespaces.get(key).map(|namespace| namespace.metadata.labels.clone().unwrap_or_default());
         self.state.set_namespace(&key.name, labels);
     }
 
     fn sync_pod(&mut self, key: &Key, facts: Option<PodFacts>) {
         let old = self.by_key.get(key).copied();
-        let same = old.filter(|id| facts.as_ref().is_some_and(|f| f.uid == self.pods[*id].uid));
-        if same.is_none()
+        let same_pod = old.filter(|id| facts.as_ref().is_some_and(|facts| facts.uid == self.pods[*id].uid));
+        if same_pod.is_none()
             && let Some(id) = old
         {
             self.remove(id);
@@ -175,7 +196,7 @@ impl Scheduler {
             }
         };
 
-        match same {
+        match same_pod {
             Some(id) => self.move_to(id, class, place),
             None => self.insert(key, facts.uid, facts.created_s, class, place.unwrap_or(PodState::Waiting)),
         }
@@ -199,9 +220,9 @@ impl Scheduler {
             other => other,
         });
 
-        let fulfilled =
+        let is_fulfilled =
             matches!((old, place), (PodState::Assumed(a), PodState::Bound { node, ending: false }) if a == node);
-        if class == old_class && (place == old || fulfilled && !bug!("assumed_pods_take_no_room")) {
+        if class == old_class && (place == old || is_fulfilled && !bug!("assumed_pods_take_no_room")) {
             self.pods[id].place = place;
         } else {
             let left = self.leave(id);

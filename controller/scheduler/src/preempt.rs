@@ -58,8 +58,12 @@ struct Cost {
 impl Scheduler {
     pub(crate) fn sync_budget(&mut self, view: &View, key: &Key) {
         match view.disruption_budgets.get(key) {
-            Some(budget) => drop(self.budgets.insert(key.clone(), Budget::of(budget))),
-            None => drop(self.budgets.remove(key)),
+            Some(budget) => {
+                self.budgets.insert(key.clone(), Budget::of(budget));
+            }
+            None => {
+                self.budgets.remove(key);
+            }
         }
     }
 
@@ -141,9 +145,9 @@ impl Scheduler {
     }
 
     /// Adds or removes a pod in its node's counts, without logging a change or moving it.
-    fn count(&mut self, pod: PodId, added: bool) {
+    fn count(&mut self, pod: PodId, is_added: bool) {
         let Pod { class, place: PodState::Bound { node, ending }, .. } = self.pods[pod] else { return };
-        self.state.count(class, node, PodCount { pods: 1, ending: ending.into() }, added);
+        self.state.count(class, node, PodCount { pods: 1, ending: ending.into() }, is_added);
     }
 
     /// The victims among these pods, or None if evicting them would not help. Terminating pods count as gone.
@@ -159,7 +163,9 @@ impl Scheduler {
         let pdb_violations = self.pdb_violations(&live);
         live.sort_by_key(|id| !pdb_violations.contains(id));
 
-        ending.iter().chain(&live).for_each(|pod| self.count(*pod, false));
+        for pod in ending.iter().chain(&live) {
+            self.count(*pod, false);
+        }
         let fits =
             |this: &Scheduler| choice::fits(&this.state, &this.state.classes[class], &this.state.nodes.slab[node]);
         let helps = fits(self);
@@ -173,7 +179,9 @@ impl Scheduler {
             }
         }
 
-        ending.iter().chain(&victims).for_each(|pod| self.count(*pod, true));
+        for pod in ending.iter().chain(&victims) {
+            self.count(*pod, true);
+        }
         helps.then_some(victims)
     }
 
@@ -221,10 +229,10 @@ impl Scheduler {
             }
             let Pod { class, place: PodState::Reserved { node, until }, .. } = self.pods[id] else { continue };
 
-            let own = PodCount { pods: 1, ending: 0 };
-            self.state.count(class, node, own, false);
+            let one_pod = PodCount { pods: 1, ending: 0 };
+            self.state.count(class, node, one_pod, false);
             let fits = choice::fits(&self.state, &self.state.classes[class], &self.state.nodes.slab[node]);
-            self.state.count(class, node, own, true);
+            self.state.count(class, node, one_pod, true);
 
             let facts = &self.state.classes[class].facts;
             if fits

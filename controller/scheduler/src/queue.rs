@@ -22,7 +22,7 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 pub fn back_off(failures: u32) -> Duration {
     match failures {
         0 => Duration::ZERO,
-        n => (BACK_OFF_MIN * 2u32.saturating_pow((n - 1).min(8))).min(BACK_OFF_MAX),
+        count => (BACK_OFF_MIN * 2u32.saturating_pow((count - 1).min(8))).min(BACK_OFF_MAX),
     }
 }
 
@@ -131,7 +131,7 @@ impl Queue {
     pub fn park(&mut self, class: ClassId, now: Duration, seen: u64, message: Arc<str>) {
         let mut unreported = Vec::new();
         self.change(class, |subqueue| {
-            unreported.extend(subqueue.pods.iter().map(|a| a.pod));
+            unreported.extend(subqueue.pods.iter().map(|entry| entry.pod));
             let not_before = now + back_off(subqueue.failed_attempts);
             subqueue.failed_attempts += 1;
             subqueue.parked = Some(Parked { message, seen, not_before, at_latest: now + PARKED_MAX });
@@ -197,18 +197,22 @@ impl Queue {
         if !self.ready.is_empty() || !self.unreported.is_empty() {
             return Some(Duration::ZERO);
         }
-        let parked = self.parked().map(|(_, p)| if p.seen == log_end { p.at_latest } else { p.not_before });
+        let parked =
+            self.parked().map(|(_, parked)| if parked.seen == log_end { parked.at_latest } else { parked.not_before });
         parked.chain(self.later.first().map(|(at, _)| *at)).min()
     }
 
     /// The number of pending pods and of parked classes.
     pub fn depth(&self) -> (usize, usize) {
-        (self.subqueues.values().map(|l| l.pods.len()).sum::<usize>() + self.later.len(), self.parked.len())
+        (
+            self.subqueues.values().map(|subqueue| subqueue.pods.len()).sum::<usize>() + self.later.len(),
+            self.parked.len(),
+        )
     }
 
     #[cfg(test)]
     pub fn names(&self) -> BTreeSet<String> {
-        self.subqueues.values().flat_map(|l| l.pods.iter().map(|a| a.key.to_string())).collect()
+        self.subqueues.values().flat_map(|subqueue| subqueue.pods.iter().map(|entry| entry.key.to_string())).collect()
     }
 }
 

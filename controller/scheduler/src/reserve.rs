@@ -18,7 +18,7 @@ impl Scheduler {
     ) -> Result<NodeId, String> {
         let state = &self.state;
         let class = &state.classes[class];
-        let unschedulable = |why: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(why));
+        let unschedulable = |reason: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(reason));
         let mut search = Search::new(&self.devices, &class.facts.devices).map_err(unschedulable)?;
 
         let home = state.pinned_node(class);
@@ -67,12 +67,12 @@ impl Scheduler {
         }
 
         let find = |key: &Key| self.by_key.get(key).map(|id| &self.pods[*id]);
-        let binds = matches!(decision, Decision::Bind { .. });
+        let is_binding = matches!(decision, Decision::Bind { .. });
         let write = |key: &Key| {
             let claim = self.devices.claims.get(key)?;
             let is_left = claim.assumed.as_ref().is_some_and(|(to, _)| to == pod || find(to).is_none());
-            let allocation = binds.then(|| claim.allocation().clone());
-            (binds || is_left || is_reserved(&claim.object.json, uid))
+            let allocation = is_binding.then(|| claim.allocation().clone());
+            (is_binding || is_left || is_reserved(&claim.object.json, uid))
                 .then(|| ClaimWrite { claim: claim.object.identity.clone(), allocation })
         };
         find(pod).into_iter().flat_map(|pod| &self.state.classes[pod.class].facts.devices).filter_map(write).collect()

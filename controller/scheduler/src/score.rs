@@ -36,7 +36,10 @@ pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) ->
     if let Some(facts) = node.facts.as_ref().filter(|_| !node.plain || !class.preferred.is_empty()) {
         let matching = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
         affinity = matching.map(|(weight, _)| weight).sum();
-        let soft = facts.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !class.tolerations.tolerate(t));
+        let soft = facts
+            .taints
+            .iter()
+            .filter(|taint| taint.effect == "PreferNoSchedule" && !class.tolerations.tolerate(taint));
         soft_taints = soft.count() as u32;
     }
 

@@ -98,23 +98,23 @@ impl State {
     }
 
     /// Adds a pod of a class to a node.
-    pub fn add_pod(&mut self, class: ClassId, node: NodeId, ending: bool) {
-        self.count(class, node, PodCount { pods: 1, ending: u32::from(ending) }, true);
+    pub fn add_pod(&mut self, class: ClassId, node: NodeId, is_ending: bool) {
+        self.count(class, node, PodCount { pods: 1, ending: u32::from(is_ending) }, true);
         self.note(node, Event::Taken);
     }
 
     /// Removes a pod of a class from a node. The caller cleans up the node entry.
-    pub fn remove_pod(&mut self, class: ClassId, node: NodeId, ending: bool) {
-        self.count(class, node, PodCount { pods: 1, ending: u32::from(ending) }, false);
+    pub fn remove_pod(&mut self, class: ClassId, node: NodeId, is_ending: bool) {
+        self.count(class, node, PodCount { pods: 1, ending: u32::from(is_ending) }, false);
         self.note(node, Event::Freed);
     }
 
     /// Adds or removes pods in a node's counts without logging a change.
-    pub fn count(&mut self, class_id: ClassId, node_id: NodeId, pods: PodCount, added: bool) {
+    pub fn count(&mut self, class_id: ClassId, node_id: NodeId, pods: PodCount, is_added: bool) {
         let class = &mut self.classes[class_id];
         let node = &mut self.nodes.slab[node_id];
-        let plus = |n: &mut u32, by: u32| *n = if added { *n + by } else { *n - by };
-        node.requested.add(&class.facts.requests, if added { 1 } else { -1 });
+        let plus = |count: &mut u32, delta: u32| *count = if is_added { *count + delta } else { *count - delta };
+        node.requested.add(&class.facts.requests, if is_added { 1 } else { -1 });
         plus(&mut node.pods, pods.pods);
 
         for port in &class.facts.ports {
@@ -135,7 +135,7 @@ impl State {
         if here.pods == 0 {
             node.here.remove(&class_id);
             class.on.remove(&node_id);
-        } else if added {
+        } else if is_added {
             class.on.insert(node_id);
         }
 
@@ -166,7 +166,7 @@ impl State {
         self.nodes.outline(node_id);
         let node = &self.nodes.slab[node_id];
         if node.facts.is_some() {
-            self.topology.pods(&class.links, node, pods, added);
+            self.topology.pods(&class.links, node, pods, is_added);
         }
     }
 
@@ -216,17 +216,21 @@ impl State {
             return;
         }
 
-        let alike = labels_of(&self.namespaces, name) == labels.as_ref().unwrap_or(&Labels::new());
+        let is_unchanged = labels_of(&self.namespaces, name) == labels.as_ref().unwrap_or(&Labels::new());
         match labels {
-            Some(labels) => drop(self.namespaces.insert(name.to_owned(), labels)),
-            None => drop(self.namespaces.remove(name)),
+            Some(labels) => {
+                self.namespaces.insert(name.to_owned(), labels);
+            }
+            None => {
+                self.namespaces.remove(name);
+            }
         }
-        if alike {
+        if is_unchanged {
             return;
         }
 
         let labels = labels_of(&self.namespaces, name);
-        for (_, class) in self.classes.iter_mut().filter(|(_, c)| *c.facts.namespace == *name) {
+        for (_, class) in self.classes.iter_mut().filter(|(_, class)| *class.facts.namespace == *name) {
             self.topology.relink_class(&self.nodes, class, labels);
         }
         self.log.push_everything();
@@ -246,7 +250,7 @@ impl State {
 
     /// The number of pods on a node with the same owner as the class.
     pub fn siblings(&self, class: &Class, node: NodeId) -> u32 {
-        class.owner.and_then(|o| self.owners[o].pods.get(&node)).copied().unwrap_or(0)
+        class.owner.and_then(|owner| self.owners[owner].pods.get(&node)).copied().unwrap_or(0)
     }
 }
 

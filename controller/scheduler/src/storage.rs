@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// A StorageClass's `allowedTopologies`. None means anywhere.
-fn allowed(class: &StorageClass) -> Option<Vec<NodeTerm>> {
+fn allowed_topologies(class: &StorageClass) -> Option<Vec<NodeTerm>> {
     let terms = class.allowed_topologies.as_ref().filter(|terms| !terms.is_empty())?;
     let requirement = |label: &TopologySelectorLabelRequirement| NodeSelectorRequirement {
         key: label.key.clone(),
@@ -34,7 +34,7 @@ fn allowed(class: &StorageClass) -> Option<Vec<NodeTerm>> {
 }
 
 /// The node that a claim's annotation selects, if it exists. The volume is being provisioned there.
-fn selected(view: &View, key: &Key) -> Option<Vec<NodeTerm>> {
+fn selected_node_terms(view: &View, key: &Key) -> Option<Vec<NodeTerm>> {
     let node = selected_node(view.persistent_volume_claims.get(key)?)?;
     view.nodes.get(&Key::new("", node))?;
 
@@ -45,8 +45,8 @@ fn selected(view: &View, key: &Key) -> Option<Vec<NodeTerm>> {
 
 /// The drivers of a CSINode and their volume limits.
 pub fn drivers(node: &Document) -> impl Iterator<Item = (&str, u64)> {
-    let all = list_at(&node.json, &["spec", "drivers"]).iter();
-    all.map(|driver| (str_at(driver, &["name"]), driver["allocatable"]["count"].as_u64().unwrap_or(u64::MAX)))
+    let drivers = list_at(&node.json, &["spec", "drivers"]).iter();
+    drivers.map(|driver| (str_at(driver, &["name"]), driver["allocatable"]["count"].as_u64().unwrap_or(u64::MAX)))
 }
 
 /// Whether a provisioner is a CSI driver. It may also provision other volume types.
@@ -64,12 +64,13 @@ fn capacity_topologies(view: &View, key: &Key, class: &StorageClass) -> Option<V
     let claim = view.persistent_volume_claims.get(key).filter(|claim| view.volumes_for(key, claim).is_empty())?;
     let requested = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
 
-    let all = view.storage_capacities.values().map(|capacity| &capacity.json);
-    let mut own =
-        all.filter(|capacity| capacity["storageClassName"].as_str() == class.metadata.name.as_deref()).peekable();
-    own.peek()?;
+    let capacities = view.storage_capacities.values().map(|capacity| &capacity.json);
+    let mut of_class = capacities
+        .filter(|capacity| capacity["storageClassName"].as_str() == class.metadata.name.as_deref())
+        .peekable();
+    of_class.peek()?;
 
-    let places = own.filter_map(|capacity| {
+    let places = of_class.filter_map(|capacity| {
         let size_max = capacity.get("maximumVolumeSize").or(capacity.get("capacity"))?;
         Quantity::from_value(size_max).filter(|size_max| size_max.value() >= requested)?;
         let topology = skiff_json::from_value(capacity["nodeTopology"].clone()).ok()?;
@@ -110,7 +111,7 @@ impl fmt::Display for Unmet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unmet::Claim(name) => write!(f, "persistentvolumeclaim {name:?} not found"),
-            Unmet::Devices(why) => f.write_str(why),
+            Unmet::Devices(reason) => f.write_str(reason),
             Unmet::Binding => f.write_str(messages::UNBOUND_CLAIMS),
             Unmet::Volume => f.write_str("node(s) didn't find available persistent volumes to bind"),
             Unmet::Taken => f.write_str(
@@ -143,9 +144,9 @@ impl Storage {
                         storage.found(view, &key);
                     }
                     if class.provisioner == DRIVER && pod.node.is_none() {
-                        storage.reach.extend(selected(view, &key));
+                        storage.reach.extend(selected_node_terms(view, &key));
                     }
-                    storage.reach.extend(allowed(class).filter(|_| pod.node.is_none()));
+                    storage.reach.extend(allowed_topologies(class).filter(|_| pod.node.is_none()));
                     if is_driver(view, &class.provisioner) {
                         storage.csi_volumes.insert((class.provisioner.clone(), key.clone()));
                         if pod.node.is_none() {
@@ -156,8 +157,12 @@ impl Storage {
                 }
                 _ if pod.node.is_some() => {}
                 ClaimState::Bound(volume) => storage.reach.extend(node_terms(volume)),
-                ClaimState::Unbound => drop(storage.unmet.get_or_insert(Unmet::Binding)),
-                ClaimState::Missing => drop(storage.unmet.get_or_insert(Unmet::Claim(name.clone()))),
+                ClaimState::Unbound => {
+                    storage.unmet.get_or_insert(Unmet::Binding);
+                }
+                ClaimState::Missing => {
+                    storage.unmet.get_or_insert(Unmet::Claim(name.clone()));
+                }
             }
         }
         storage
@@ -169,7 +174,9 @@ impl Storage {
         let found = claim.map(|claim| view.volumes_for(key, claim)).unwrap_or_default();
         let terms: Option<Vec<_>> = found.iter().map(|volume| node_terms(volume)).collect();
         match terms {
-            _ if found.is_empty() => drop(self.unmet.get_or_insert(Unmet::Volume)),
+            _ if found.is_empty() => {
+                self.unmet.get_or_insert(Unmet::Volume);
+            }
             Some(terms) => self.reach.push(terms.into_iter().flatten().collect()),
             None => {}
         }

@@ -68,9 +68,13 @@ impl Topology {
     /// [`Topology::remove_node`].
     pub fn add_node(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
         let keys: Vec<_> = self.keys.iter().map(|(key, _)| key).collect();
-        keys.into_iter().for_each(|key| self.enter(nodes, key, id));
+        for key in keys {
+            self.enter(nodes, key, id);
+        }
         let node = &nodes.slab[id];
-        self.counters.iter_mut().for_each(|(_, counter)| counter.node(node, true));
+        for (_, counter) in self.counters.iter_mut() {
+            counter.node(node, true);
+        }
         self.count_node_pods(node, classes, true);
     }
 
@@ -78,15 +82,19 @@ impl Topology {
     pub fn remove_node(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
         let node = &nodes.slab[id];
         self.count_node_pods(node, classes, false);
-        self.counters.iter_mut().for_each(|(_, counter)| counter.node(node, false));
+        for (_, counter) in self.counters.iter_mut() {
+            counter.node(node, false);
+        }
         let values = std::mem::take(&mut nodes.slab[id].values);
-        values.into_iter().for_each(|(key, domain)| self.leave(key, domain, id));
+        for (key, domain) in values {
+            self.leave(key, domain, id);
+        }
     }
 
-    fn count_node_pods(&mut self, node: &Node, classes: &Slab<ClassId, Class>, added: bool) {
+    fn count_node_pods(&mut self, node: &Node, classes: &Slab<ClassId, Class>, is_added: bool) {
         for (class, pods) in &node.here {
             for counter in &classes[*class].links.counted_by {
-                self.counters[*counter].pods(node, *pods, added);
+                self.counters[*counter].pods(node, *pods, is_added);
             }
         }
     }
@@ -94,7 +102,7 @@ impl Topology {
     fn enter(&mut self, nodes: &mut Nodes, id: KeyId, node: NodeId) {
         let key = &mut self.keys[id];
         let facts = nodes.slab[node].facts.as_ref();
-        let Some(value) = facts.and_then(|f| f.labels.get(&key.name)) else { return };
+        let Some(value) = facts.and_then(|facts| facts.labels.get(&key.name)) else { return };
 
         let was_coarse = key.is_coarse();
         let domain = match key.by_value.get(value) {
@@ -114,7 +122,7 @@ impl Topology {
     fn leave(&mut self, id: KeyId, domain: DomainId, node: NodeId) {
         let key = &mut self.keys[id];
         let was_coarse = key.is_coarse();
-        key.domains[domain].nodes.retain(|n| *n != node);
+        key.domains[domain].nodes.retain(|member| *member != node);
         if key.domains[domain].nodes.is_empty() {
             key.by_value.remove(&key.domains[domain].value);
             key.domains.remove(domain);
@@ -125,10 +133,10 @@ impl Topology {
     // --- pods
 
     /// Adds or removes pods of a class on an existing node.
-    pub fn pods(&mut self, links: &Links, node: &Node, pods: PodCount, added: bool) {
+    pub fn pods(&mut self, links: &Links, node: &Node, pods: PodCount, is_added: bool) {
         for id in &links.counted_by {
             let counter = &mut self.counters[*id];
-            let is_changed = counter.pods(node, pods, added);
+            let is_changed = counter.pods(node, pods, is_added);
             if is_changed
                 && !self.keys[counter.key].is_coarse()
                 && let Some(domain) = node.value(counter.key)
@@ -156,20 +164,20 @@ impl Topology {
             classes[id].links.link(counter, &self.counters[counter].query, &facts, labels);
         }
 
-        let mut own = Links::default();
+        let mut own_links = Links::default();
         for term in &facts.near {
             let counted = Counted::Selected(facts.near.clone());
-            own.near.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
+            own_links.near.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
         for term in &facts.apart {
             let counted = Counted::Selected(vec![term.clone()]);
-            own.apart.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
+            own_links.apart.push(self.acquire_counter(nodes, classes, namespaces, &term.key, counted));
         }
 
         for (weight, term) in &facts.preferred_affinity {
             let counter =
                 self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected(vec![term.clone()]));
-            own.wishes.push((*weight, counter));
+            own_links.wishes.push((*weight, counter));
         }
         for (term, role) in carried(&facts) {
             let counter =
@@ -184,19 +192,19 @@ impl Topology {
         };
         for spread in &facts.hard_spread {
             let counter = self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread));
-            let itself = spread.selector.as_ref().is_some_and(|s| s.matches(&facts.labels));
+            let selects_itself = spread.selector.as_ref().is_some_and(|selector| selector.matches(&facts.labels));
             let Spread { max_skew, min_domains, .. } = *spread;
-            own.hard.push(HardSpread { counter, max_skew, min_domains, itself: i64::from(itself) });
+            own_links.hard.push(HardSpread { counter, max_skew, min_domains, itself: i64::from(selects_itself) });
         }
         for spread in &facts.soft_spread {
-            own.soft.push(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
+            own_links.soft.push(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
         }
         if let Some(spread) = &facts.siblings {
-            own.siblings = Some(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
+            own_links.siblings = Some(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
         }
 
         let links = &mut classes[id].links;
-        let Links { near, apart, hard, soft, siblings, wishes, .. } = own;
+        let Links { near, apart, hard, soft, siblings, wishes, .. } = own_links;
         let near_itself = selects_itself(&facts, labels);
         *links = Links { near, near_itself, apart, hard, soft, siblings, wishes, ..std::mem::take(links) };
     }
@@ -224,7 +232,9 @@ impl Topology {
                 let name = key.name.clone();
                 self.keys.remove(counter.key);
                 self.by_name.remove(&name);
-                nodes.slab.iter_mut().for_each(|(_, node)| node.values.retain(|(k, _)| *k != counter.key));
+                for (_, node) in nodes.slab.iter_mut() {
+                    node.values.retain(|(key, _)| *key != counter.key);
+                }
             }
         }
     }
@@ -240,14 +250,16 @@ impl Topology {
         let old = std::mem::replace(&mut class.links, new);
         for (counters, added) in [(&old.counted_by, false), (&class.links.counted_by, true)] {
             for id in counters {
-                class.on.iter().for_each(|node| self.count_class(*id, &nodes.slab[*node], class.id, added));
+                for node in class.on.iter() {
+                    self.count_class(*id, &nodes.slab[*node], class.id, added);
+                }
             }
         }
     }
 
-    fn count_class(&mut self, counter: CounterId, node: &Node, class: ClassId, added: bool) {
+    fn count_class(&mut self, counter: CounterId, node: &Node, class: ClassId, is_added: bool) {
         if let Some(pods) = node.here.get(&class) {
-            self.counters[counter].pods(node, *pods, added);
+            self.counters[counter].pods(node, *pods, is_added);
         }
     }
 
@@ -270,7 +282,9 @@ impl Topology {
         let address = self.directory.address(&query);
         let mut counter = Counter::new(query.clone(), key, address);
         counter.users = 1;
-        nodes.iter().for_each(|(_, node)| counter.node(node, true));
+        for (_, node) in nodes.iter() {
+            counter.node(node, true);
+        }
 
         let id = self.counters.insert(counter);
         self.by_query.insert(query.clone(), id);
@@ -285,7 +299,9 @@ impl Topology {
                 class.links.version += 1;
             }
             if class.links.counted_by.last() == Some(&id) {
-                class.on.iter().for_each(|node| self.count_class(id, &nodes.slab[*node], class.id, true));
+                for node in class.on.iter() {
+                    self.count_class(id, &nodes.slab[*node], class.id, true);
+                }
             }
         }
         id
@@ -312,5 +328,5 @@ impl Topology {
 }
 
 fn selects_itself(facts: &PodClass, namespace: &Labels) -> bool {
-    facts.near.iter().all(|t| t.selects(facts, namespace))
+    facts.near.iter().all(|term| term.selects(facts, namespace))
 }

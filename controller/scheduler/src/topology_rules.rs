@@ -36,18 +36,20 @@ impl Topology {
             let counter = &self.counters[*id];
             self.reads(counter, part).then(|| (counter, node.value(counter.key)))
         };
-        let at = |(counter, domain): (&Counter, Option<DomainId>)| domain.map_or(0, |d| counter.at(d));
+        let at = |(counter, domain): (&Counter, Option<DomainId>)| domain.map_or(0, |domain| counter.at(domain));
 
-        let first_of_group = links.near_itself && links.near.iter().all(|id| self.counters[*id].total == 0);
+        let is_first_of_group = links.near_itself && links.near.iter().all(|id| self.counters[*id].total == 0);
         for (counter, domain) in links.near.iter().filter_map(read) {
-            if domain.is_none_or(|d| counter.at(d) == 0 && !first_of_group) {
+            if domain.is_none_or(|domain| counter.at(domain) == 0 && !is_first_of_group) {
                 return Err(Reason::PodAffinity);
             }
         }
-        if links.apart.iter().filter_map(read).any(|c| at(c) > 0) && !bug!("anti_affinity_ignored") {
+        if links.apart.iter().filter_map(read).any(|reading| at(reading) > 0) && !bug!("anti_affinity_ignored") {
             return Err(Reason::PodAntiAffinity);
         }
-        if links.repelled_by.iter().filter_map(read).any(|c| at(c) > 0) && !bug!("anti_affinity_of_others_ignored") {
+        if links.repelled_by.iter().filter_map(read).any(|reading| at(reading) > 0)
+            && !bug!("anti_affinity_of_others_ignored")
+        {
             return Err(Reason::ExistingAntiAffinity);
         }
 
@@ -62,13 +64,13 @@ impl Topology {
 
         let mut pull = TopologyScore::default();
         for (weight, id) in links.wishes.iter().chain(&links.pulled_by) {
-            pull.affinity += read(id).map_or(0, |c| weight * i64::from(at(c)));
+            pull.affinity += read(id).map_or(0, |reading| weight * i64::from(at(reading)));
         }
         for (counter, domain) in links.soft.iter().filter_map(read) {
-            pull.crowding += domain.map_or(NO_DOMAIN, |d| i64::from(counter.at(d)) * weight(counter));
+            pull.crowding += domain.map_or(NO_DOMAIN, |domain| i64::from(counter.at(domain)) * weight(counter));
         }
         if let Some((counter, domain)) = links.siblings.as_ref().and_then(read) {
-            pull.neighbours = i64::from(domain.map_or(0, |d| counter.at(d)));
+            pull.neighbours = i64::from(domain.map_or(0, |domain| counter.at(domain)));
         }
         Ok(pull)
     }
@@ -100,9 +102,9 @@ impl Topology {
         if links.near.is_empty() && links.hard.is_empty() && links.soft.is_empty() {
             return Vec::new();
         }
-        let fine = |id: &CounterId| Some(&self.counters[*id]).filter(|c| self.reads(c, Part::Fine));
+        let fine = |id: &CounterId| Some(&self.counters[*id]).filter(|counter| self.reads(counter, Part::Fine));
         let near = links.near.iter().map(|id| i64::from(self.counters[*id].total == 0));
-        let hard = links.hard.iter().filter_map(|h| Some(fewest(fine(&h.counter)?, h)));
+        let hard = links.hard.iter().filter_map(|spread| Some(fewest(fine(&spread.counter)?, spread)));
         let soft = links.soft.iter().filter_map(|id| Some(weight(fine(id)?)));
         near.chain(hard).chain(soft).collect()
     }

@@ -39,7 +39,9 @@ impl Devices {
     pub fn reset(&mut self, view: &View) {
         self.offers = Offers::default();
         self.classes = view.device_classes.clone();
-        view.resource_slices.iter().for_each(|(key, slice)| self.offers.set(&key.name, Some(slice)));
+        for (key, slice) in view.resource_slices.iter() {
+            self.offers.set(&key.name, Some(slice));
+        }
 
         let known: Vec<_> = self.claims.keys().cloned().collect();
         for key in known.iter().chain(view.resource_claims.iter().map(|(key, _)| key)) {
@@ -50,13 +52,14 @@ impl Devices {
     /// Syncs one claim. Returns true if that frees an allocation.
     pub fn sync_claim(&mut self, view: &View, key: &Key) -> bool {
         let new = view.resource_claims.get(key).map(|object| Claim { object: object.clone(), assumed: None });
-        let both = [self.claims.get(key), new.as_ref()];
-        let [old_version, new_version] = both.map(|claim| claim.map(|claim| &claim.object.identity.resource_version));
+        let versions = [self.claims.get(key), new.as_ref()];
+        let [old_version, new_version] =
+            versions.map(|claim| claim.map(|claim| &claim.object.identity.resource_version));
         if old_version == new_version {
             return false;
         }
 
-        let [old_allocation, new_allocation] = both.map(|claim| claim.map_or(&Value::Null, Claim::allocation));
+        let [old_allocation, new_allocation] = versions.map(|claim| claim.map_or(&Value::Null, Claim::allocation));
         let is_freed = !old_allocation.is_null() && old_allocation != new_allocation;
         self.set(key, new);
         is_freed
@@ -79,7 +82,9 @@ impl Devices {
             }
         }
         if let Some(new) = new {
-            allocated_devices(new.allocation()).for_each(|device| *self.taken.entry(device).or_default() += 1);
+            for device in allocated_devices(new.allocation()) {
+                *self.taken.entry(device).or_default() += 1;
+            }
             self.claims.insert(key.clone(), new);
         }
     }

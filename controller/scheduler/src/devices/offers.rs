@@ -92,8 +92,8 @@ impl Offers {
 impl Offer<'_> {
     /// Looks up an attribute by its qualified name. A driver may omit its own domain.
     pub fn attribute(&self, name: &str) -> Option<&Value> {
-        let all = &self.device["attributes"];
-        all.get(name).or_else(|| all.get(name.strip_prefix(&self.id[0])?.strip_prefix('/')?))
+        let attributes = &self.device["attributes"];
+        attributes.get(name).or_else(|| attributes.get(name.strip_prefix(&self.id[0])?.strip_prefix('/')?))
     }
 
     /// An unsupported field that excludes the device. Ignoring it could overcommit the device or allocate it before it

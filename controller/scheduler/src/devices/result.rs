@@ -62,13 +62,13 @@ impl<'a> Alternative<'a> {
             .any(|list| list.len() > LIST_MAX)
     }
 
-    pub fn fault(&self, why: &str) -> String {
-        format!("resourceclaim {:?}, request {}: {why:.500}", self.claim.identity.key.name, self.name)
+    pub fn fault(&self, cause: &str) -> String {
+        format!("resourceclaim {:?}, request {}: {cause:.500}", self.claim.identity.key.name, self.name)
     }
 
     /// Whether a constraint or configuration of its claim applies to it.
-    pub fn is_target_of(&self, by: &Value) -> bool {
-        let names = list_at(by, &["requests"]);
+    pub fn is_target_of(&self, reference: &Value) -> bool {
+        let names = list_at(reference, &["requests"]);
         names.is_empty() || names.iter().any(|name| *name == self.name || name.as_str() == self.name.split('/').next())
     }
 }

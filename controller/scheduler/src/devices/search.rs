@@ -81,7 +81,9 @@ impl<'a> Search<'a> {
     pub fn filter(devices: &'a Devices, claims: &[Key]) -> impl FnMut(&Node) -> bool {
         let mut search = (!claims.is_empty()).then(|| Search::new(devices, claims));
         move |node| {
-            search.as_mut().is_none_or(|search| search.as_mut().is_ok_and(|it| matches!(it.on(node), Ok(Some(_)))))
+            search
+                .as_mut()
+                .is_none_or(|search| search.as_mut().is_ok_and(|search| matches!(search.on(node), Ok(Some(_)))))
         }
     }
 
@@ -103,7 +105,7 @@ impl<'a> Search<'a> {
                 alternatives.iter().filter(|alternative| is_complete || alternative.spec["allocationMode"] != "All");
             for alternative in usable {
                 let choice = self.matcher.choice(alternative, &offers, self.devices);
-                choices.extend(choice.map_err(|why| alternative.fault(&why))?);
+                choices.extend(choice.map_err(|cause| alternative.fault(&cause))?);
             }
 
             if choices.is_empty() {
@@ -132,13 +134,13 @@ impl<'a> Search<'a> {
         }
 
         let allocate = |claim: &&Document| {
-            let own: Vec<_> = attempt
+            let chosen: Vec<_> = attempt
                 .chosen
                 .iter()
                 .copied()
                 .filter(|(alternative, _)| std::ptr::eq(alternative.claim, *claim))
                 .collect();
-            (Key::clone(&claim.identity.key), allocation(claim, &own, node))
+            (Key::clone(&claim.identity.key), allocation(claim, &chosen, node))
         };
         Ok(Some(self.open.iter().map(allocate).collect()))
     }
@@ -243,11 +245,11 @@ impl<'a> Attempt<'a> {
     fn allows(&self, alternative: &Alternative<'_>, offer: &Offer<'_>) -> bool {
         let of_claim = || self.chosen.iter().filter(|(other, _)| std::ptr::eq(other.claim, alternative.claim));
         let holds = |constraint: &Value| {
-            let same = constraint["matchAttribute"].as_str();
-            let name = same.unwrap_or_else(|| str_at(constraint, &["distinctAttribute"]));
-            let own = offer.attribute(name);
+            let match_attribute = constraint["matchAttribute"].as_str();
+            let name = match_attribute.unwrap_or_else(|| str_at(constraint, &["distinctAttribute"]));
+            let value = offer.attribute(name);
             let mut others = of_claim().filter(|(other, _)| other.is_target_of(constraint));
-            own.is_some() && others.all(|(_, other)| (other.attribute(name) == own) == same.is_some())
+            value.is_some() && others.all(|(_, other)| (other.attribute(name) == value) == match_attribute.is_some())
         };
 
         self.chosen.iter().all(|(_, other)| other.id != offer.id)
