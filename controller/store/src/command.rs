@@ -113,12 +113,12 @@ fn from_pb(command: pb::Command) -> Result<Command, BadCommand> {
     Ok(Command { origin: command.origin, sequence: command.sequence, fence: command.fence, kind })
 }
 
-pub fn alarm_to_pb(alarm: &Alarm, raise: bool) -> pb::Alarm {
+pub fn alarm_to_pb(alarm: &Alarm, should_raise: bool) -> pb::Alarm {
     let kind = match alarm.kind {
         AlarmKind::NoSpace => 1,
         AlarmKind::Corrupt => 2,
     };
-    pb::Alarm { member: alarm.member, kind, raise }
+    pb::Alarm { member: alarm.member, kind, raise: should_raise }
 }
 
 pub fn alarm_from_pb(alarm: &pb::Alarm) -> Alarm {
@@ -131,7 +131,7 @@ fn range_to_pb(range: &KeyRange) -> Option<pb::KeyRange> {
 }
 
 fn range_from_pb(range: Option<pb::KeyRange>) -> KeyRange {
-    range.map_or_else(KeyRange::default, |r| KeyRange { start: r.start, end: r.end })
+    range.map_or_else(KeyRange::default, |range| KeyRange { start: range.start, end: range.end })
 }
 
 /// Encodes a transaction for the log. The fence is stored in the enclosing command.
@@ -160,11 +160,11 @@ fn compare_to_pb(compare: &Compare) -> pb::Compare {
         range: range_to_pb(&compare.range),
         op: compare.op as u32,
         target: Some(match &compare.target {
-            CompareTarget::Version(v) => Target::Version(*v),
-            CompareTarget::CreateRevision(v) => Target::CreateRevision(*v),
-            CompareTarget::ModRevision(v) => Target::ModRevision(*v),
-            CompareTarget::Value(v) => Target::Value(v.clone()),
-            CompareTarget::Lease(v) => Target::Lease(*v),
+            CompareTarget::Version(value) => Target::Version(*value),
+            CompareTarget::CreateRevision(value) => Target::CreateRevision(*value),
+            CompareTarget::ModRevision(value) => Target::ModRevision(*value),
+            CompareTarget::Value(value) => Target::Value(value.clone()),
+            CompareTarget::Lease(value) => Target::Lease(*value),
         }),
     }
 }
@@ -180,11 +180,11 @@ fn compare_from_pb(compare: pb::Compare) -> Option<Compare> {
             _ => CompareOp::Less,
         },
         target: match compare.target? {
-            Target::Version(v) => CompareTarget::Version(v),
-            Target::CreateRevision(v) => CompareTarget::CreateRevision(v),
-            Target::ModRevision(v) => CompareTarget::ModRevision(v),
-            Target::Value(v) => CompareTarget::Value(v),
-            Target::Lease(v) => CompareTarget::Lease(v),
+            Target::Version(value) => CompareTarget::Version(value),
+            Target::CreateRevision(value) => CompareTarget::CreateRevision(value),
+            Target::ModRevision(value) => CompareTarget::ModRevision(value),
+            Target::Value(value) => CompareTarget::Value(value),
+            Target::Lease(value) => CompareTarget::Lease(value),
         },
     })
 }
@@ -193,29 +193,29 @@ fn op_to_pb(op: &Op) -> pb::Op {
     use pb::op::Op as P;
     pb::Op {
         op: Some(match op {
-            Op::Put(p) => P::Put(pb::Put {
-                key: p.key.clone(),
-                value: p.value.clone(),
-                lease: p.lease,
-                prev_kv: p.prev_kv,
-                ignore_value: p.ignore_value,
-                ignore_lease: p.ignore_lease,
+            Op::Put(put) => P::Put(pb::Put {
+                key: put.key.clone(),
+                value: put.value.clone(),
+                lease: put.lease,
+                prev_kv: put.prev_kv,
+                ignore_value: put.ignore_value,
+                ignore_lease: put.ignore_lease,
             }),
-            Op::Delete(d) => P::Delete(pb::Delete { range: range_to_pb(&d.range), prev_kv: d.prev_kv }),
-            Op::Range(r) => P::Range(pb::Range {
-                range: range_to_pb(&r.range),
-                limit: r.limit as u64,
-                keys_only: r.keys_only,
-                count_only: r.count_only,
-                revision: r.revision,
-                sort_target: r.sort as u32,
-                descending: r.descending,
-                min_mod_revision: r.bounds.min_mod,
-                max_mod_revision: r.bounds.max_mod,
-                min_create_revision: r.bounds.min_create,
-                max_create_revision: r.bounds.max_create,
+            Op::Delete(delete) => P::Delete(pb::Delete { range: range_to_pb(&delete.range), prev_kv: delete.prev_kv }),
+            Op::Range(request) => P::Range(pb::Range {
+                range: range_to_pb(&request.range),
+                limit: request.limit as u64,
+                keys_only: request.keys_only,
+                count_only: request.count_only,
+                revision: request.revision,
+                sort_target: request.sort as u32,
+                descending: request.descending,
+                min_mod_revision: request.bounds.min_mod,
+                max_mod_revision: request.bounds.max_mod,
+                min_create_revision: request.bounds.min_create,
+                max_create_revision: request.bounds.max_create,
             }),
-            Op::Txn(t) => P::Txn(txn_to_pb(t)),
+            Op::Txn(txn) => P::Txn(txn_to_pb(txn)),
         }),
     }
 }
@@ -223,60 +223,60 @@ fn op_to_pb(op: &Op) -> pb::Op {
 fn op_from_pb(op: pb::Op) -> Option<Op> {
     use pb::op::Op as P;
     Some(match op.op? {
-        P::Put(p) => Op::Put(Put {
-            key: p.key,
-            value: p.value,
-            lease: p.lease,
-            prev_kv: p.prev_kv,
-            ignore_value: p.ignore_value,
-            ignore_lease: p.ignore_lease,
+        P::Put(put) => Op::Put(Put {
+            key: put.key,
+            value: put.value,
+            lease: put.lease,
+            prev_kv: put.prev_kv,
+            ignore_value: put.ignore_value,
+            ignore_lease: put.ignore_lease,
         }),
-        P::Delete(d) => Op::Delete(Delete { range: range_from_pb(d.range), prev_kv: d.prev_kv }),
-        P::Range(r) => Op::Range(RangeRequest {
-            range: range_from_pb(r.range),
-            limit: r.limit as usize,
-            keys_only: r.keys_only,
-            count_only: r.count_only,
-            revision: r.revision,
+        P::Delete(delete) => Op::Delete(Delete { range: range_from_pb(delete.range), prev_kv: delete.prev_kv }),
+        P::Range(request) => Op::Range(RangeRequest {
+            range: range_from_pb(request.range),
+            limit: request.limit as usize,
+            keys_only: request.keys_only,
+            count_only: request.count_only,
+            revision: request.revision,
             serializable: false,
-            sort: match r.sort_target {
+            sort: match request.sort_target {
                 0 => SortTarget::Key,
                 1 => SortTarget::Version,
                 2 => SortTarget::CreateRevision,
                 3 => SortTarget::ModRevision,
                 _ => SortTarget::Value,
             },
-            descending: r.descending,
+            descending: request.descending,
             bounds: Bounds {
-                min_mod: r.min_mod_revision,
-                max_mod: r.max_mod_revision,
-                min_create: r.min_create_revision,
-                max_create: r.max_create_revision,
+                min_mod: request.min_mod_revision,
+                max_mod: request.max_mod_revision,
+                min_create: request.min_create_revision,
+                max_create: request.max_create_revision,
             },
         }),
-        P::Txn(t) => Op::Txn(Box::new(txn_from_pb(t))),
+        P::Txn(txn) => Op::Txn(Box::new(txn_from_pb(txn))),
     })
 }
 
-pub fn member_to_pb(m: &Member) -> pb::MemberRecord {
+pub fn member_to_pb(member: &Member) -> pb::MemberRecord {
     pb::MemberRecord {
-        id: m.id,
-        name: m.name.clone(),
-        peer_addr: m.peer_addr.clone(),
-        client_addr: m.client_addr.clone(),
-        learner: m.learner,
-        key_hash: m.key_hash.clone(),
+        id: member.id,
+        name: member.name.clone(),
+        peer_addr: member.peer_addr.clone(),
+        client_addr: member.client_addr.clone(),
+        learner: member.learner,
+        key_hash: member.key_hash.clone(),
     }
 }
 
-pub fn member_from_pb(m: pb::MemberRecord) -> Member {
+pub fn member_from_pb(record: pb::MemberRecord) -> Member {
     Member {
-        id: m.id,
-        name: m.name,
-        peer_addr: m.peer_addr,
-        client_addr: m.client_addr,
-        learner: m.learner,
-        key_hash: m.key_hash,
+        id: record.id,
+        name: record.name,
+        peer_addr: record.peer_addr,
+        client_addr: record.client_addr,
+        learner: record.learner,
+        key_hash: record.key_hash,
     }
 }
 

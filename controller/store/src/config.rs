@@ -155,12 +155,12 @@ pub struct InitialCluster {
 
 impl InitialCluster {
     pub fn new(peers: &[Peer], token: &str) -> Self {
-        let mut addrs: Vec<_> = peers.iter().map(|p| p.addr.as_str()).collect();
+        let mut addrs: Vec<_> = peers.iter().map(|peer| peer.addr.as_str()).collect();
         addrs.sort_unstable();
-        let members = peers.iter().map(|p| Member {
-            id: digest(&[token, "member", &p.addr]),
-            name: p.name.clone(),
-            peer_addr: p.addr.clone(),
+        let members = peers.iter().map(|peer| Member {
+            id: digest(&[token, "member", &peer.addr]),
+            name: peer.name.clone(),
+            peer_addr: peer.addr.clone(),
             client_addr: String::new(),
             learner: false,
             // Each member announces its key hash at startup.
@@ -172,9 +172,9 @@ impl InitialCluster {
 
     /// The id of the member at this address.
     pub fn find(&self, addr: &str) -> anyhow::Result<MemberId> {
-        let found = self.members.iter().find(|m| m.peer_addr == addr).map(|m| m.id);
+        let found = self.members.iter().find(|member| member.peer_addr == addr).map(|member| member.id);
         found.with_context(|| {
-            let known: Vec<_> = self.members.iter().map(|m| m.peer_addr.as_str()).collect();
+            let known: Vec<_> = self.members.iter().map(|member| member.peer_addr.as_str()).collect();
             format!("this member's peer address {addr} is not in the initial cluster ({})", known.join(", "))
         })
     }
@@ -183,8 +183,9 @@ impl InitialCluster {
     pub fn seed_machine(&self, machine: &mut Machine) {
         machine.index = 1;
         machine.term = 1;
-        machine.conf_state = ConfState { voters: self.members.iter().map(|m| m.id).collect(), ..Default::default() };
-        machine.members = self.members.iter().map(|m| (m.id, m.clone())).collect();
+        machine.conf_state =
+            ConfState { voters: self.members.iter().map(|member| member.id).collect(), ..Default::default() };
+        machine.members = self.members.iter().map(|member| (member.id, member.clone())).collect();
     }
 }
 
@@ -225,7 +226,9 @@ fn write_identity_as(format: u32, disk: &dyn Disk, ids: (u64, MemberId), seeds: 
     let (cluster_id, id) = ids;
     let mut file = Vec::new();
     record::push(&mut file, format!("{format} {cluster_id:x} {id:x}").as_bytes());
-    seeds.iter().for_each(|seed| record::push(&mut file, &member_to_pb(seed).encode_to_vec()));
+    for seed in seeds {
+        record::push(&mut file, &member_to_pb(seed).encode_to_vec());
+    }
 
     let unfinished = "tmp-identity";
     disk.remove(unfinished)?;
@@ -244,7 +247,7 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
 
     let text = String::from_utf8_lossy(text).into_owned();
     let mut fields = text.split(' ');
-    let format: u32 = fields.next().and_then(|w| w.parse().ok()).unwrap_or(u32::MAX);
+    let format: u32 = fields.next().and_then(|field| field.parse().ok()).unwrap_or(u32::MAX);
 
     if format > LOCKED_FORMAT {
         bail!(
@@ -257,7 +260,7 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
         );
     }
 
-    let mut number = || fields.next().and_then(|w| u64::from_str_radix(w, 16).ok());
+    let mut number = || fields.next().and_then(|field| u64::from_str_radix(field, 16).ok());
     match (number(), number()) {
         (Some(cluster_id), Some(id)) => Ok((cluster_id, id)),
         _ => bail!("the file `{IDENTITY}` in the data directory is malformed: {text:?}"),

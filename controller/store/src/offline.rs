@@ -61,7 +61,7 @@ fn load(file: &Path) -> anyhow::Result<Machine> {
     let sum = data.split_off(data.len() - SUM);
     ensure!(Sha256::digest(&data)[..] == *sum, "{}: its checksum is wrong", damaged());
 
-    let (header, pairs) = snapshot::parse(&data).map_err(|e| anyhow::anyhow!("{}: {e}", damaged()))?;
+    let (header, pairs) = snapshot::parse(&data).map_err(|error| anyhow::anyhow!("{}: {error}", damaged()))?;
     Ok(Machine::restore(header, pairs))
 }
 
@@ -107,7 +107,9 @@ fn live_keys(machine: &Machine) -> usize {
 fn digest(machine: &Machine) -> u32 {
     let mut hasher = Hasher::new(machine.kv.compacted(), machine.kv.revision());
     let (pairs, _) = machine.kv.chunk_after(None, usize::MAX, machine.kv.revision());
-    pairs.iter().for_each(|pair| hasher.feed(pair));
+    for pair in pairs.iter() {
+        hasher.feed(pair);
+    }
     hasher.finish()
 }
 
@@ -180,8 +182,8 @@ fn drop_history(machine: Machine, bump: u64) -> Machine {
         ..header
     };
 
-    let all = KeyRange::prefix("");
-    let request = RangeRequest { range: all, ..Default::default() };
+    let all_keys = KeyRange::prefix("");
+    let request = RangeRequest { range: all_keys, ..Default::default() };
     let live = machine.kv.range(&request).map(|found| found.kvs).unwrap_or_default();
     Machine::restore(header, live)
 }
@@ -238,7 +240,7 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     let found = Log::inspect(disk)?;
     found.check_no_gap(machine.index)?;
     let snapshot_index = machine.index;
-    let entries: Vec<_> = found.entries.into_iter().filter(|e| e.index > snapshot_index).collect();
+    let entries: Vec<_> = found.entries.into_iter().filter(|entry| entry.index > snapshot_index).collect();
     if let Some(first) = entries.first() {
         ensure!(
             first.index == snapshot_index + 1,
@@ -248,7 +250,7 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     }
 
     let committed = found.hard_state.commit.max(snapshot_index);
-    let range = entries.first().zip(entries.last()).map(|(a, b)| (a.index, b.index));
+    let range = entries.first().zip(entries.last()).map(|(first, last)| (first.index, last.index));
     for entry in entries {
         if entry.get_entry_type() == EntryType::EntryNormal {
             let commands =
@@ -293,10 +295,10 @@ pub struct Recovery {
     pub uncertain_entries: u64,
 }
 
-/// Turns a member's data into a single-member group after permanent quorum loss. With `execute` false it is a dry run.
+/// Turns a member's data into a single-member group after permanent quorum loss. Without `should_execute`, a dry run.
 /// The new group gets a new id, so that survivors of the old one cannot disturb it.
-pub fn recover(dir: &Path, peer_addr: Option<&str>, execute: bool) -> anyhow::Result<Recovery> {
-    recover_at(dir, peer_addr, execute, None)
+pub fn recover(dir: &Path, peer_addr: Option<&str>, should_execute: bool) -> anyhow::Result<Recovery> {
+    recover_at(dir, peer_addr, should_execute, None)
 }
 
 /// As [`recover`]. With `revision`, the group continues at the revision that it returns for the current one, and
@@ -304,7 +306,7 @@ pub fn recover(dir: &Path, peer_addr: Option<&str>, execute: bool) -> anyhow::Re
 pub fn recover_at(
     dir: &Path,
     peer_addr: Option<&str>,
-    execute: bool,
+    should_execute: bool,
     revision: Option<&dyn Fn(Revision) -> Revision>,
 ) -> anyhow::Result<Recovery> {
     let LoadedDir { report, mut machine, _claim } = read_dir(dir)?;
@@ -320,11 +322,11 @@ pub fn recover_at(
     }
     member.learner = false;
 
-    let lost = machine.members.values().filter(|m| m.id != id).cloned().collect();
+    let lost = machine.members.values().filter(|member| member.id != id).cloned().collect();
     let last = report.entries.map_or(report.snapshot_index, |(_, last)| last);
     let recovery =
         Recovery { backup: backup_path(dir)?, lost, uncertain_entries: last.saturating_sub(report.committed), report };
-    if !execute {
+    if !should_execute {
         return Ok(recovery);
     }
 
@@ -356,7 +358,7 @@ pub fn recover_at(
 }
 
 fn backup_path(dir: &Path) -> anyhow::Result<PathBuf> {
-    let name = dir.file_name().and_then(|n| n.to_str()).context("the data directory has no name")?;
+    let name = dir.file_name().and_then(|name| name.to_str()).context("the data directory has no name")?;
     for number in 1..1000 {
         let backup = dir.with_file_name(format!("{name}.before-recovery-{number}"));
         if !backup.exists() {

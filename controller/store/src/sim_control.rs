@@ -38,7 +38,7 @@ pub(crate) fn postpone<W: FnOnce() + Send + 'static>(work: W) -> Result<(), W> {
     if !is_running() {
         return Err(work);
     }
-    POSTPONED.with_borrow_mut(|all| all.push(Box::new(work)));
+    POSTPONED.with_borrow_mut(|postponed| postponed.push(Box::new(work)));
     Ok(())
 }
 
@@ -70,12 +70,12 @@ impl SeededTimeouts {
             StateRole::Candidate => 2,
             StateRole::Leader => 3,
         };
-        let mut x = seed ^ self.id.rotate_left(17) ^ raft.term.rotate_left(33) ^ role ^ (self.ticks / 40) << 7;
+        let mut bits = seed ^ self.id.rotate_left(17) ^ raft.term.rotate_left(33) ^ role ^ (self.ticks / 40) << 7;
         // The SplitMix64 finalizer: every input bit affects every output bit.
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^= x >> 31;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        bits ^= bits >> 31;
         let shortest = raft.election_timeout();
-        raft.set_randomized_election_timeout(shortest + (x % shortest as u64) as usize);
+        raft.set_randomized_election_timeout(shortest + (bits % shortest as u64) as usize);
     }
 }

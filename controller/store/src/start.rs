@@ -46,7 +46,7 @@ impl Store {
     pub async fn in_memory() -> Store {
         Store::start(Config::default())
             .await
-            .unwrap_or_else(|e| panic!("a store in memory cannot fail to start: {e:#}"))
+            .unwrap_or_else(|error| panic!("a store in memory cannot fail to start: {error:#}"))
     }
 
     /// Opens or creates this member's data and runs it. With `config.join` and no data yet, it first joins that group.
@@ -75,7 +75,7 @@ impl Store {
 
         incoming::sweep_unfinished(&*disk)?;
         let identity = Identity::open(&*disk, &config).await?;
-        let seeds: HashMap<_, _> = identity.seeds.iter().map(|m| (m.id, m.peer_addr.clone())).collect();
+        let seeds: HashMap<_, _> = identity.seeds.iter().map(|member| (member.id, member.peer_addr.clone())).collect();
         let (log, raft_log, machine) = load(&disk)?;
         let id = identity.member.id;
         let replica =
@@ -85,7 +85,7 @@ impl Store {
         let shared = Arc::new(initial_state(id, identity.cluster_id, disk, machine, inbox));
         shared.pending.lock().set_runtime(tokio::runtime::Handle::current());
 
-        let bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
+        let is_bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
         let transport = Transport::new(config.tls.clone(), config.peer_addr.clone(), seeds);
         transport.attach(&shared);
         let outbox: Arc<dyn Outbox> = Arc::new(transport.clone());
@@ -109,8 +109,8 @@ impl Store {
         tasks.spawn("store-leases", maintenance::expire_leases);
         tasks.spawn("store-compaction", maintenance::compact_and_enforce_quota);
         tasks.spawn("store-disk", maintenance::transfer_leadership_when_full);
-        tasks.spawn("store-announce", move |store| membership::announce(store, identity.member.clone(), bound));
-        if bound {
+        tasks.spawn("store-announce", move |store| membership::announce(store, identity.member.clone(), is_bound));
+        if is_bound {
             tasks.spawn("store-discovery", move |store| discovery::run(store, config.contact_host.clone()));
         }
         Ok(store)
@@ -137,7 +137,7 @@ impl Store {
         let mut stopped = self.stopped();
         tasks.spawn_once("store-listener", async move {
             let stop = async move {
-                let _ = stopped.wait_for(|s| *s).await;
+                let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
             };
             let serving = server.add_service(service);
             let result = match tls {

@@ -7,37 +7,37 @@ use skiff_store::KeyRange;
 use std::collections::HashSet;
 use tonic::Status;
 
-pub fn range(r: &pb::RangeRequest) -> Result<(), Status> {
-    if r.key.is_empty() {
+pub fn range(request: &pb::RangeRequest) -> Result<(), Status> {
+    if request.key.is_empty() {
         return Err(error::empty_key());
     }
-    let known = pb::range_request::SortOrder::try_from(r.sort_order).is_ok()
-        && pb::range_request::SortTarget::try_from(r.sort_target).is_ok();
-    if known { Ok(()) } else { Err(error::invalid_sort()) }
+    let is_known = pb::range_request::SortOrder::try_from(request.sort_order).is_ok()
+        && pb::range_request::SortTarget::try_from(request.sort_target).is_ok();
+    if is_known { Ok(()) } else { Err(error::invalid_sort()) }
 }
 
-pub fn put(p: &pb::PutRequest) -> Result<(), Status> {
-    if p.key.is_empty() {
+pub fn put(request: &pb::PutRequest) -> Result<(), Status> {
+    if request.key.is_empty() {
         return Err(error::empty_key());
     }
-    if p.ignore_value && !p.value.is_empty() {
+    if request.ignore_value && !request.value.is_empty() {
         return Err(error::value_provided());
     }
-    if p.ignore_lease && p.lease != 0 {
+    if request.ignore_lease && request.lease != 0 {
         return Err(error::lease_provided());
     }
     Ok(())
 }
 
-pub fn delete(d: &pb::DeleteRangeRequest) -> Result<(), Status> {
-    if d.key.is_empty() { Err(error::empty_key()) } else { Ok(()) }
+pub fn delete(request: &pb::DeleteRangeRequest) -> Result<(), Status> {
+    if request.key.is_empty() { Err(error::empty_key()) } else { Ok(()) }
 }
 
 /// Validates a transaction and its nested ones, which share the `ops_max` budget.
-pub fn txn(t: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
-    shape(t, ops_max)?;
-    changes(&t.success)?;
-    changes(&t.failure).map(|_| ())
+pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
+    shape(request, ops_max)?;
+    changes(&request.success)?;
+    changes(&request.failure).map(|_| ())
 }
 
 fn shape(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
@@ -47,15 +47,15 @@ fn shape(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
     if op_count > ops_max {
         return Err(error::too_many_ops());
     }
-    if txn.compare.iter().any(|c| c.key.is_empty()) {
+    if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(error::empty_key());
     }
 
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
-            Some(Request::RequestRange(r)) => range(r)?,
-            Some(Request::RequestPut(p)) => put(p)?,
-            Some(Request::RequestDeleteRange(d)) => delete(d)?,
+            Some(Request::RequestRange(request)) => range(request)?,
+            Some(Request::RequestPut(request)) => put(request)?,
+            Some(Request::RequestDeleteRange(request)) => delete(request)?,
             Some(Request::RequestTxn(txn)) => shape(txn, ops_max - op_count)?,
             // etcd reports an empty operation as a missing key.
             None => return Err(error::key_not_found()),
@@ -75,40 +75,41 @@ struct Changes {
 fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
     use pb::request_op::Request;
 
-    let mut all = Changes::default();
+    let mut combined = Changes::default();
     for op in ops {
-        if let Some(Request::RequestDeleteRange(d)) = &op.request {
-            all.deletes.push(KeyRange { start: d.key.clone(), end: d.range_end.clone() });
+        if let Some(Request::RequestDeleteRange(request)) = &op.request {
+            combined.deletes.push(KeyRange { start: request.key.clone(), end: request.range_end.clone() });
         }
     }
 
     for op in ops {
-        if let Some(Request::RequestTxn(t)) = &op.request {
-            let mut inner = changes(&t.success)?;
-            let other = changes(&t.failure)?;
+        if let Some(Request::RequestTxn(nested)) = &op.request {
+            let mut inner = changes(&nested.success)?;
+            let other = changes(&nested.failure)?;
             inner.puts.extend(other.puts);
             inner.deletes.extend(other.deletes);
-            let has_duplicate = inner.puts.iter().any(|key| all.puts.contains(key) || covered(&all.deletes, key))
-                || all.puts.iter().any(|key| covered(&inner.deletes, key));
+            let has_duplicate =
+                inner.puts.iter().any(|key| combined.puts.contains(key) || is_covered(&combined.deletes, key))
+                    || combined.puts.iter().any(|key| is_covered(&inner.deletes, key));
             if has_duplicate {
                 return Err(error::duplicate_key());
             }
-            all.puts.extend(inner.puts);
-            all.deletes.extend(inner.deletes);
+            combined.puts.extend(inner.puts);
+            combined.deletes.extend(inner.deletes);
         }
     }
 
     for op in ops {
-        if let Some(Request::RequestPut(p)) = &op.request
-            && (covered(&all.deletes, &p.key) || !all.puts.insert(p.key.clone()))
+        if let Some(Request::RequestPut(request)) = &op.request
+            && (is_covered(&combined.deletes, &request.key) || !combined.puts.insert(request.key.clone()))
         {
             return Err(error::duplicate_key());
         }
     }
-    Ok(all)
+    Ok(combined)
 }
 
-fn covered(ranges: &[KeyRange], key: &[u8]) -> bool {
+fn is_covered(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges.iter().any(|range| range.contains(key))
 }
 

@@ -20,17 +20,17 @@ fn address(urls: &[String]) -> Result<String, Status> {
     }
 }
 
-fn member(m: &Member) -> pb::Member {
+fn member(member: &Member) -> pb::Member {
     let urls = |text: &str| -> Vec<String> {
-        let all = text.split(',').filter(|t| !t.is_empty());
-        all.map(|t| if t.contains("://") { t.to_owned() } else { format!("http://{t}") }).collect()
+        let urls = text.split(',').filter(|url| !url.is_empty());
+        urls.map(|url| if url.contains("://") { url.to_owned() } else { format!("http://{url}") }).collect()
     };
     pb::Member {
-        id: m.id,
-        name: m.name.clone(),
-        peer_urls: urls(&m.peer_addr),
-        client_urls: if m.name.is_empty() { Vec::new() } else { urls(&m.client_addr) },
-        is_learner: m.learner,
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: urls(&member.peer_addr),
+        client_urls: if member.name.is_empty() { Vec::new() } else { urls(&member.client_addr) },
+        is_learner: member.learner,
     }
 }
 
@@ -58,7 +58,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
         };
         self.store.change_members(MemberChange::Add(new)).await.map_err(error::status)?;
         let members = self.member_list();
-        let member = members.iter().find(|m| m.id == id).cloned();
+        let member = members.iter().find(|member| member.id == id).cloned();
         Ok(Response::new(pb::MemberAddResponse { header: self.header(), member, members }))
     }
 
@@ -113,7 +113,7 @@ impl skiff_proto::store::members_server::Members for EtcdApi {
         request: Request<skiff_proto::store::Voters>,
     ) -> Result<Response<skiff_proto::store::Empty>, Status> {
         let changed = self.store.change_members(MemberChange::Voters(request.into_inner().ids)).await;
-        changed.map_err(|e| match e {
+        changed.map_err(|error| match error {
             // etcd's fixed messages for these errors are less informative.
             Error::Member { id: 0, problem, .. } => Status::failed_precondition(problem),
             Error::Member { id, problem, .. } => Status::failed_precondition(format!("member {id:x}: {problem}")),

@@ -20,19 +20,19 @@ fn own_pair(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-pub fn range(r: pb::RangeRequest) -> RangeRequest {
-    let revision = |r: i64| r.max(0) as Revision;
-    let target = r.sort_target();
+pub fn range(request: pb::RangeRequest) -> RangeRequest {
+    let revision = |number: i64| number.max(0) as Revision;
+    let target = request.sort_target();
     // A sort by anything but the key is ascending by default.
-    let descending = r.sort_order() == pb::range_request::SortOrder::Descend;
+    let is_descending = request.sort_order() == pb::range_request::SortOrder::Descend;
 
     RangeRequest {
-        range: KeyRange { start: r.key, end: r.range_end },
-        limit: r.limit.max(0) as usize,
-        revision: revision(r.revision),
-        keys_only: r.keys_only,
-        count_only: r.count_only,
-        serializable: r.serializable,
+        range: KeyRange { start: request.key, end: request.range_end },
+        limit: request.limit.max(0) as usize,
+        revision: revision(request.revision),
+        keys_only: request.keys_only,
+        count_only: request.count_only,
+        serializable: request.serializable,
         sort: match target {
             pb::range_request::SortTarget::Key => SortTarget::Key,
             pb::range_request::SortTarget::Version => SortTarget::Version,
@@ -40,36 +40,36 @@ pub fn range(r: pb::RangeRequest) -> RangeRequest {
             pb::range_request::SortTarget::Mod => SortTarget::ModRevision,
             pb::range_request::SortTarget::Value => SortTarget::Value,
         },
-        descending,
+        descending: is_descending,
         bounds: Bounds {
-            min_mod: revision(r.min_mod_revision),
-            max_mod: revision(r.max_mod_revision),
-            min_create: revision(r.min_create_revision),
-            max_create: revision(r.max_create_revision),
+            min_mod: revision(request.min_mod_revision),
+            max_mod: revision(request.max_mod_revision),
+            min_create: revision(request.min_create_revision),
+            max_create: revision(request.max_create_revision),
         },
     }
 }
 
-pub fn put(p: pb::PutRequest) -> Put {
+pub fn put(request: pb::PutRequest) -> Put {
     Put {
-        key: p.key,
-        value: p.value,
-        lease: p.lease,
-        prev_kv: p.prev_kv,
-        ignore_value: p.ignore_value,
-        ignore_lease: p.ignore_lease,
+        key: request.key,
+        value: request.value,
+        lease: request.lease,
+        prev_kv: request.prev_kv,
+        ignore_value: request.ignore_value,
+        ignore_lease: request.ignore_lease,
     }
 }
 
-pub fn delete(d: pb::DeleteRangeRequest) -> Delete {
-    Delete { range: KeyRange { start: d.key, end: d.range_end }, prev_kv: d.prev_kv }
+pub fn delete(request: pb::DeleteRangeRequest) -> Delete {
+    Delete { range: KeyRange { start: request.key, end: request.range_end }, prev_kv: request.prev_kv }
 }
 
-pub fn txn(t: pb::TxnRequest) -> Txn {
+pub fn txn(request: pb::TxnRequest) -> Txn {
     Txn {
-        compare: t.compare.into_iter().map(compare).collect(),
-        success: t.success.into_iter().filter_map(op).collect(),
-        failure: t.failure.into_iter().filter_map(op).collect(),
+        compare: request.compare.into_iter().map(compare).collect(),
+        success: request.success.into_iter().filter_map(op).collect(),
+        failure: request.failure.into_iter().filter_map(op).collect(),
         fence: None,
     }
 }
@@ -77,10 +77,10 @@ pub fn txn(t: pb::TxnRequest) -> Txn {
 fn op(op: pb::RequestOp) -> Option<Op> {
     use pb::request_op::Request;
     Some(match op.request? {
-        Request::RequestRange(r) => Op::Range(range(r)),
-        Request::RequestPut(p) => Op::Put(put(p)),
-        Request::RequestDeleteRange(d) => Op::Delete(delete(d)),
-        Request::RequestTxn(t) => Op::Txn(Box::new(txn(t))),
+        Request::RequestRange(request) => Op::Range(range(request)),
+        Request::RequestPut(request) => Op::Put(put(request)),
+        Request::RequestDeleteRange(request) => Op::Delete(delete(request)),
+        Request::RequestTxn(request) => Op::Txn(Box::new(txn(request))),
     })
 }
 
@@ -97,11 +97,11 @@ fn compare(compare: pb::Compare) -> Compare {
     // A number that is 0 or an empty value may be left out on the wire.
     let number = match compare.target_union {
         Some(
-            TargetUnion::Version(n)
-            | TargetUnion::CreateRevision(n)
-            | TargetUnion::ModRevision(n)
-            | TargetUnion::Lease(n),
-        ) => n,
+            TargetUnion::Version(number)
+            | TargetUnion::CreateRevision(number)
+            | TargetUnion::ModRevision(number)
+            | TargetUnion::Lease(number),
+        ) => number,
         _ => 0,
     };
 
@@ -119,20 +119,20 @@ fn compare(compare: pb::Compare) -> Compare {
 }
 
 impl EtcdApi {
-    pub(crate) fn range_response(&self, r: RangeResponse) -> pb::RangeResponse {
+    pub(crate) fn range_response(&self, response: RangeResponse) -> pb::RangeResponse {
         pb::RangeResponse {
-            header: self.header_at(r.revision),
-            kvs: r.kvs.into_iter().map(own_pair).collect(),
-            more: r.more,
-            count: r.count as i64,
+            header: self.header_at(response.revision),
+            kvs: response.kvs.into_iter().map(own_pair).collect(),
+            more: response.more,
+            count: response.count as i64,
         }
     }
 
-    pub(crate) fn txn_response(&self, t: TxnResponse) -> pb::TxnResponse {
+    pub(crate) fn txn_response(&self, response: TxnResponse) -> pb::TxnResponse {
         pb::TxnResponse {
-            header: self.header_at(t.revision),
-            succeeded: t.succeeded,
-            responses: t.responses.into_iter().map(|r| self.op_response(r, t.revision)).collect(),
+            header: self.header_at(response.revision),
+            succeeded: response.succeeded,
+            responses: response.responses.into_iter().map(|op| self.op_response(op, response.revision)).collect(),
         }
     }
 
@@ -149,8 +149,12 @@ impl EtcdApi {
                 deleted: deleted as i64,
                 prev_kvs: prev.iter().map(|kv| pair(kv)).collect(),
             }),
-            OpResponse::Range(r) => Response::ResponseRange(pb::RangeResponse { header, ..self.range_response(r) }),
-            OpResponse::Txn(t) => Response::ResponseTxn(pb::TxnResponse { header, ..self.txn_response(t) }),
+            OpResponse::Range(response) => {
+                Response::ResponseRange(pb::RangeResponse { header, ..self.range_response(response) })
+            }
+            OpResponse::Txn(response) => {
+                Response::ResponseTxn(pb::TxnResponse { header, ..self.txn_response(response) })
+            }
         };
         pb::ResponseOp { response: Some(response) }
     }

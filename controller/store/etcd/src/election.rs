@@ -28,7 +28,7 @@ impl EtcdApi {
         loop {
             let (first, revision) = match self.first(name).await {
                 Ok(found) => found,
-                Err(e) => return drop(responses.send(Err(e)).await),
+                Err(error) => return drop(responses.send(Err(error)).await),
             };
             if let Some(kv) = first.filter(|kv| last_sent.as_ref() != Some(kv)) {
                 if responses.send(Ok(self.leader_response(&kv))).await.is_err() {

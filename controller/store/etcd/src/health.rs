@@ -26,7 +26,7 @@ impl EtcdApi {
         }
         match tokio::time::timeout(READ_TIMEOUT, self.store.barrier()).await {
             Ok(Ok(())) => None,
-            Ok(Err(e)) => Some(format!("READ {e}")),
+            Ok(Err(error)) => Some(format!("READ {error}")),
             Err(_) => Some("READ took too long".into()),
         }
     }
@@ -40,16 +40,19 @@ impl EtcdApi {
 
     fn serving(&self) -> pb::HealthCheckResponse {
         use pb::health_check_response::ServingStatus;
-        let serves = self.store.leadership().borrow().leader.is_some() && self.store.failure().borrow().is_none();
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let is_serving = self.store.leadership().borrow().leader.is_some() && self.store.failure().borrow().is_none();
+        let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         pb::HealthCheckResponse { status: status as i32 }
     }
 }
 
 #[tonic::async_trait]
 impl pb::health_server::Health for EtcdApi {
-    async fn check(&self, r: Request<pb::HealthCheckRequest>) -> Result<Response<pb::HealthCheckResponse>, Status> {
-        self.check_health(r).await
+    async fn check(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<pb::HealthCheckResponse>, Status> {
+        self.check_health(request).await
     }
 
     type WatchStream = ReceiverStream<Result<pb::HealthCheckResponse, Status>>;

@@ -48,7 +48,7 @@ impl<S> AuthorityFixer<S> {
     /// Releases complete buffered frames, rewriting the first HEADERS frame.
     fn scan(&mut self) {
         if !self.begun {
-            if self.held.first().is_some_and(|b| *b != b'P') {
+            if self.held.first().is_some_and(|byte| *byte != b'P') {
                 // This is HTTP/1.
                 self.done = true;
             } else if self.held.len() >= PREFACE {
@@ -58,7 +58,7 @@ impl<S> AuthorityFixer<S> {
         }
 
         while self.begun && !self.done {
-            let Some(frame) = self.held.get(self.ready..).filter(|f| f.len() >= FRAME_HEADER) else { break };
+            let Some(frame) = self.held.get(self.ready..).filter(|frame| frame.len() >= FRAME_HEADER) else { break };
             let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
             if frame[3] == FRAME_HEADERS {
                 if frame.len() < FRAME_HEADER + len && len <= HOLD_MAX {
@@ -147,14 +147,14 @@ fn number(frame: &[u8], mut at: usize, bits: u32) -> Option<(u64, usize)> {
 
 /// Returns a string's start offset, whether it is Huffman-coded, and its end offset.
 fn string(frame: &[u8], at: usize) -> Option<(usize, bool, usize)> {
-    let coded = frame.get(at)? & 0x80 != 0;
+    let is_huffman_coded = frame.get(at)? & 0x80 != 0;
     let (len, begin) = number(frame, at, 7)?;
     let end = begin + len as usize;
-    (end <= frame.len()).then_some((begin, coded, end))
+    (end <= frame.len()).then_some((begin, is_huffman_coded, end))
 }
 
-fn push_string(to: &mut Vec<u8>, coded: bool, value: &[u8]) {
-    let flag = if coded { 0x80 } else { 0 };
+fn push_string(to: &mut Vec<u8>, is_huffman_coded: bool, value: &[u8]) {
+    let flag = if is_huffman_coded { 0x80 } else { 0 };
     if value.len() < 0x7f {
         to.push(flag | value.len() as u8);
     } else {

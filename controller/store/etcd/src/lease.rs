@@ -52,11 +52,11 @@ impl pb::lease_server::Lease for EtcdApi {
                     Ok(time) => Ok(time.granted_s),
                     // An expired lease is reported as TTL 0, not as an error.
                     Err(Error::LeaseNotFound(_)) => Ok(0),
-                    Err(e) => Err(error::status(e)),
+                    Err(error) => Err(error::status(error)),
                 };
-                let failed = response.is_err();
+                let has_failed = response.is_err();
                 let response = response.map(|ttl| pb::LeaseKeepAliveResponse { header: api.header(), id, ttl });
-                if responses.send(response).await.is_err() || failed {
+                if responses.send(response).await.is_err() || has_failed {
                     return;
                 }
             }
@@ -76,7 +76,7 @@ impl pb::lease_server::Lease for EtcdApi {
                 let header = self.header();
                 return Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }));
             }
-            Err(e) => return Err(error::status(e)),
+            Err(error) => return Err(error::status(error)),
         };
 
         let keys = if keys { self.store.lease_keys(id).await.map_err(error::status)? } else { Vec::new() };
@@ -94,7 +94,7 @@ impl pb::lease_server::Lease for EtcdApi {
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let leases = self.store.leases().await.map_err(error::status)?;
-        let leases = leases.into_iter().map(|l| pb::LeaseStatus { id: l.id }).collect();
+        let leases = leases.into_iter().map(|lease| pb::LeaseStatus { id: lease.id }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(), leases }))
     }
 }

@@ -15,8 +15,8 @@ fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
     }
 }
 
-fn alarm(a: &Alarm) -> pb::AlarmMember {
-    pb::AlarmMember { member_id: a.member, alarm: alarm_type(a.kind) as i32 }
+fn alarm(alarm: &Alarm) -> pb::AlarmMember {
+    pb::AlarmMember { member_id: alarm.member, alarm: alarm_type(alarm.kind) as i32 }
 }
 
 #[tonic::async_trait]
@@ -36,8 +36,8 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
         let alarms = match request.action() {
             AlarmAction::Get => matching,
             AlarmAction::Deactivate => {
-                for a in &matching {
-                    self.store.alarm(*a, false).await.map_err(error::status)?;
+                for active in &matching {
+                    self.store.alarm(*active, false).await.map_err(error::status)?;
                 }
                 matching
             }
@@ -47,9 +47,9 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
                     pb::AlarmType::Nospace => AlarmKind::NoSpace,
                     pb::AlarmType::Corrupt => AlarmKind::Corrupt,
                 };
-                let a = Alarm { member: request.member_id, kind };
-                self.store.alarm(a, true).await.map_err(error::status)?;
-                vec![a]
+                let active = Alarm { member: request.member_id, kind };
+                self.store.alarm(active, true).await.map_err(error::status)?;
+                vec![active]
             }
         };
 
@@ -62,7 +62,7 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
         let mut errors: Vec<_> = status
             .alarms
             .iter()
-            .map(|a| format!("memberID:{} alarm:{} ", a.member, alarm_type(a.kind).as_str_name()))
+            .map(|active| format!("memberID:{} alarm:{} ", active.member, alarm_type(active.kind).as_str_name()))
             .collect();
         if status.leadership.leader.is_none() {
             errors.push("etcdserver: no leader".into());

@@ -26,7 +26,7 @@ pub fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-fn created(key: &Bytes, revision: Revision) -> Compare {
+fn created_at(key: &Bytes, revision: Revision) -> Compare {
     let range = KeyRange::key(key.clone());
     Compare { range, op: CompareOp::Equal, target: CompareTarget::CreateRevision(revision) }
 }
@@ -45,7 +45,7 @@ impl EtcdApi {
 
         let key: Bytes = [&prefix(name)[..], format!("{lease:x}").as_bytes()].concat().into();
         let txn = Txn {
-            compare: vec![created(&key, 0)],
+            compare: vec![created_at(&key, 0)],
             success: vec![Op::Put(Put { key: key.clone(), value: value.clone(), lease, ..Default::default() })],
             failure: vec![Op::get(key.clone())],
             fence: None,
@@ -83,9 +83,9 @@ impl EtcdApi {
             self.wait_for_deletion(&last.key, found.revision).await?;
         }
 
-        let own = RangeRequest { range: KeyRange::key(entry.key.clone()), ..Default::default() };
-        let own = self.store.range(own).await.map_err(error::status)?;
-        match own.kvs.first() {
+        let own_range = RangeRequest { range: KeyRange::key(entry.key.clone()), ..Default::default() };
+        let own_entry = self.store.range(own_range).await.map_err(error::status)?;
+        match own_entry.kvs.first() {
             Some(kv) if kv.create_revision == entry.revision => Ok(()),
             _ => Err(Status::failed_precondition("etcdserver: the lease expired while waiting in the queue")),
         }
@@ -97,7 +97,7 @@ impl EtcdApi {
         let Ok(mut watch) = self.store.watch(request).await else { return Ok(()) };
         loop {
             match watch.next().await {
-                Ok(batch) if batch.events.iter().any(|e| e.kind == EventKind::Delete) => return Ok(()),
+                Ok(batch) if batch.events.iter().any(|event| event.kind == EventKind::Delete) => return Ok(()),
                 Ok(_) => {}
                 Err(WatchError::Stopped) => return Err(error::stopped()),
                 Err(_) => return Ok(()),
@@ -110,14 +110,17 @@ impl EtcdApi {
         let found = self.store.range(RangeRequest { range: KeyRange::key(key.clone()), ..Default::default() }).await;
         let lease = found.map_err(error::status)?.kvs.first().map_or(0, |kv| kv.lease);
         let put = Put { key: key.clone(), value, lease, ..Default::default() };
-        let txn = Txn { compare: vec![created(key, revision)], success: vec![Op::Put(put)], ..Default::default() };
+        let txn = Txn { compare: vec![created_at(key, revision)], success: vec![Op::Put(put)], ..Default::default() };
         Ok(self.store.txn(txn).await.map_err(error::status)?.succeeded)
     }
 
     /// Deletes an entry unless it was recreated. Returns the resulting revision.
     pub(crate) async fn dequeue(&self, key: &Bytes, revision: Revision) -> Result<Revision, Status> {
-        let txn =
-            Txn { compare: vec![created(key, revision)], success: vec![Op::delete(key.clone())], ..Default::default() };
+        let txn = Txn {
+            compare: vec![created_at(key, revision)],
+            success: vec![Op::delete(key.clone())],
+            ..Default::default()
+        };
         Ok(self.store.txn(txn).await.map_err(error::status)?.revision)
     }
 

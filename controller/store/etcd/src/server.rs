@@ -62,7 +62,7 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            _ = stopped.wait_for(|s| *s) => return Ok(()),
+            _ = stopped.wait_for(|is_stopped| *is_stopped) => return Ok(()),
         };
         match accepted {
             Ok((stream, from)) => {
@@ -71,9 +71,9 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
                 let served = connection(stream, from, tls.clone(), services.clone());
                 connections.spawn(async move { drop((served.await, slot)) });
             }
-            Err(e) => {
+            Err(error) => {
                 // Most likely out of file descriptors, which frees up as connections close.
-                tracing::warn!("accepting a client at {addr} failed: {e}");
+                tracing::warn!("accepting a client at {addr} failed: {error}");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -105,7 +105,7 @@ async fn connection(
                     drop(builder.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), services).await)
                 }
                 // Logged because the client sees only a closed connection.
-                Ok(Err(e)) => tracing::warn!("the TLS handshake with the client at {from} failed: {e}"),
+                Ok(Err(error)) => tracing::warn!("the TLS handshake with the client at {from} failed: {error}"),
                 Err(_) => tracing::debug!("the TLS handshake with the client at {from} timed out"),
             }
         }
@@ -180,7 +180,9 @@ impl hyper::service::Service<http::Request<Incoming>> for Services {
         let limit = self.limit;
         macro_rules! unary {
             ($method:ident) => {
-                Box::pin(async move { Ok(unary::serve(request, limit, |r| async move { api.$method(r).await }).await) })
+                Box::pin(async move {
+                    Ok(unary::serve(request, limit, |message| async move { api.$method(message).await }).await)
+                })
             };
         }
 

@@ -36,7 +36,7 @@ where
 {
     let handled = async {
         let message = receive(request.into_body(), limit).await?;
-        let message = Q::decode(message).map_err(|e| Status::internal(format!("decoding the request: {e}")))?;
+        let message = Q::decode(message).map_err(|error| Status::internal(format!("decoding the request: {error}")))?;
         call(Request::new(message)).await
     };
 
@@ -62,18 +62,18 @@ where
 async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
     let mut body = pin!(body);
     let mut first = Bytes::new();
-    let mut more = BytesMut::new();
+    let mut joined = BytesMut::new();
 
     while let Some(frame) = poll_fn(|cx| body.as_mut().poll_frame(cx)).await {
-        let frame = frame.map_err(|e| Status::cancelled(format!("receiving the request: {e}")))?;
+        let frame = frame.map_err(|error| Status::cancelled(format!("receiving the request: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if first.is_empty() && more.is_empty() {
+        if first.is_empty() && joined.is_empty() {
             first = data;
         } else {
-            more.extend_from_slice(&std::mem::take(&mut first));
-            more.extend_from_slice(&data);
+            joined.extend_from_slice(&std::mem::take(&mut first));
+            joined.extend_from_slice(&data);
         }
-        if first.len().max(more.len()) > limit + PREFIX_BYTES {
+        if first.len().max(joined.len()) > limit + PREFIX_BYTES {
             return Err(Status::out_of_range(format!("the request is larger than the limit of {limit} bytes")));
         }
         if body.is_end_stream() {
@@ -81,7 +81,7 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
         }
     }
 
-    let mut message = if more.is_empty() { first } else { more.freeze() };
+    let mut message = if joined.is_empty() { first } else { joined.freeze() };
     let Some([compressed, a, b, c, d]) = message.first_chunk().copied() else {
         return Err(Status::internal("the request holds no message"));
     };

@@ -41,8 +41,8 @@ impl DirLock {
         let path = dir.join(NAME);
         let file = match File::open(&path) {
             Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(e).with_context(|| format!("opening {}", path.display())),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error).with_context(|| format!("opening {}", path.display())),
         };
         match lock(&file, dir)? {
             true => Ok(Some(DirLock { _file: file })),
@@ -55,7 +55,9 @@ fn lock(file: &File, dir: &Path) -> anyhow::Result<bool> {
     match file.try_lock() {
         Ok(()) => Ok(true),
         Err(TryLockError::WouldBlock) => Ok(false),
-        Err(TryLockError::Error(e)) => Err(e).with_context(|| format!("locking the data directory {}", dir.display())),
+        Err(TryLockError::Error(error)) => {
+            Err(error).with_context(|| format!("locking the data directory {}", dir.display()))
+        }
     }
 }
 

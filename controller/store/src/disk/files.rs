@@ -51,7 +51,7 @@ pub trait Disk: Send + Sync + 'static {
 /// log's syncs, by tens of milliseconds for a snapshot. Errors are left for the removal to report.
 fn shrink(path: &Path) {
     let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-    let mut left = file.metadata().map_or(0, |m| m.len());
+    let mut left = file.metadata().map_or(0, |metadata| metadata.len());
     while left > SHRINK_FROM_BYTES {
         left -= SHRINK_STEP_BYTES;
         if file.set_len(left).and_then(|()| file.sync_all()).is_err() {
@@ -61,8 +61,8 @@ fn shrink(path: &Path) {
 }
 
 /// Adds the operation and path to an error, preserving its kind.
-fn explain(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
-    move |e| io::Error::new(e.kind(), format!("{what} {}: {e}", path.display()))
+fn explain(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{action} {}: {error}", path.display()))
 }
 
 /// Files in a directory.
@@ -185,9 +185,9 @@ impl Disk for RealDisk {
     fn write_out(&self, name: &str) -> io::Result<()> {
         use std::os::fd::AsRawFd as _;
         let file = self.file(name)?;
-        let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
         // SAFETY: sync_file_range(2) takes an open file and three numbers; 0 and 0 mean the whole file.
-        match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, how) } {
+        match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } {
             0 => Ok(()),
             _ => Err(explain("writing out", &self.dir.join(name))(io::Error::last_os_error())),
         }
@@ -209,7 +209,7 @@ impl Disk for RealDisk {
         self.forget(name);
         shrink(&self.dir.join(name));
         match std::fs::remove_file(self.dir.join(name)) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
@@ -222,34 +222,35 @@ pub struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    fn with<T>(&self, f: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T) -> T {
-        f(&mut self.files.lock())
+    fn with_files<T>(&self, access: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T) -> T {
+        access(&mut self.files.lock())
     }
 }
 
 impl Disk for MemoryDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.with(|files| files.keys().cloned().collect()))
+        Ok(self.with_files(|files| files.keys().cloned().collect()))
     }
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.with(|files| files.get(name).cloned()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.with_files(|files| files.get(name).cloned()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn open_read(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
         Ok(Box::new(io::Cursor::new(self.read(name)?)))
     }
     fn size(&self, name: &str) -> io::Result<u64> {
-        self.with(|files| files.get(name).map(|f| f.len() as u64)).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.with_files(|files| files.get(name).map(|file| file.len() as u64))
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()> {
-        self.with(|files| files.entry(name.to_owned()).or_default().extend_from_slice(data));
+        self.with_files(|files| files.entry(name.to_owned()).or_default().extend_from_slice(data));
         Ok(())
     }
     fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
-        self.with(|files| files.insert(name.to_owned(), vec![0; len]));
+        self.with_files(|files| files.insert(name.to_owned(), vec![0; len]));
         Ok(())
     }
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.with(|files| {
+        self.with_files(|files| {
             let file = files.entry(name.to_owned()).or_default();
             let from = offset as usize;
             let to = from + data.len();
@@ -264,18 +265,18 @@ impl Disk for MemoryDisk {
         Ok(())
     }
     fn truncate(&self, name: &str, len: u64) -> io::Result<()> {
-        self.with(|files| files.entry(name.to_owned()).or_default().truncate(len as usize));
+        self.with_files(|files| files.entry(name.to_owned()).or_default().truncate(len as usize));
         Ok(())
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.with(|files| {
+        self.with_files(|files| {
             let data = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
             files.insert(to.to_owned(), data);
             Ok(())
         })
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.with(|files| files.remove(name));
+        self.with_files(|files| files.remove(name));
         Ok(())
     }
 }

@@ -96,13 +96,17 @@ impl Log {
         Log::read(disk, false).map(|(_, found)| found)
     }
 
-    fn read(disk: Arc<dyn Disk>, cut: bool) -> Result<(Log, RecoveredLog), LogError> {
+    fn read(disk: Arc<dyn Disk>, should_cut: bool) -> Result<(Log, RecoveredLog), LogError> {
         let io_error = |file: &str| {
             let file = file.to_owned();
             move |source| LogError::Io { file, source }
         };
-        let names: Vec<_> =
-            disk.list().map_err(io_error("the directory"))?.into_iter().filter(|n| n.starts_with(PREFIX)).collect();
+        let names: Vec<_> = disk
+            .list()
+            .map_err(io_error("the directory"))?
+            .into_iter()
+            .filter(|name| name.starts_with(PREFIX))
+            .collect();
 
         let mut log = Log {
             disk: disk.clone(),
@@ -132,7 +136,7 @@ impl Log {
                     }
                     ReadResult::Bad if i + 1 == names.len() && record::is_torn_tail(&data, at) => {
                         found.torn_bytes = data.len() - at;
-                        if cut && !bug!("torn_tail_kept") {
+                        if should_cut && !bug!("torn_tail_kept") {
                             disk.truncate(name, at as u64).map_err(io_error(name))?;
                         }
                         break;
@@ -154,15 +158,16 @@ impl Log {
     pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> io::Result<()> {
         // The injected bug: term and vote are written only when they change, so they are lost with the segment.
         let known = (self.hard_state.term, self.hard_state.vote);
-        let hard_state = hard_state.filter(|hs| !bug!("hard_state_not_in_new_segment") || (hs.term, hs.vote) != known);
-        if let Some(hs) = hard_state {
-            self.hard_state = hs.clone();
+        let hard_state =
+            hard_state.filter(|state| !bug!("hard_state_not_in_new_segment") || (state.term, state.vote) != known);
+        if let Some(state) = hard_state {
+            self.hard_state = state.clone();
             if bug!("vote_not_persisted") {
                 self.hard_state.vote = 0;
             }
         }
 
-        let bytes: usize = entries.iter().map(|e| e.data.len() + ITEM_BYTES).sum();
+        let bytes: usize = entries.iter().map(|entry| entry.data.len() + ITEM_BYTES).sum();
         if self.is_next_due(bytes) {
             self.begin_segment()?;
         }
@@ -173,20 +178,22 @@ impl Log {
             if (is_new_segment && !bug!("hard_state_not_in_new_segment")) || hard_state.is_some() {
                 push(buffer, KIND_HARD_STATE, &self.hard_state);
             }
-            entries.iter().for_each(|entry| push(buffer, KIND_ENTRY, entry));
+            for entry in entries {
+                push(buffer, KIND_ENTRY, entry);
+            }
         });
         if bug!("hard_state_not_in_new_segment") && entries.is_empty() && hard_state.is_none() {
             return Ok(());
         }
 
         let Some(segment) = self.segments.last_mut() else { return Ok(()) };
-        if let Err(e) = self.disk.write_at(&segment.name, segment.bytes as u64, &self.buffer) {
-            if is_full(&e) && !bug!("part_of_a_batch_left_behind") {
+        if let Err(error) = self.disk.write_at(&segment.name, segment.bytes as u64, &self.buffer) {
+            if is_full(&error) && !bug!("part_of_a_batch_left_behind") {
                 // Removes the partial write, in case the next attempt goes to another segment.
                 self.disk.truncate(&segment.name, segment.bytes as u64).map_err(uncertain)?;
                 segment.preallocated = segment.bytes;
             }
-            return Err(e);
+            return Err(error);
         }
 
         if !bug!("append_without_sync") {
@@ -233,9 +240,9 @@ impl Log {
                     self.next_segment = NextSegment::Ready;
                     self.out_of_space = false;
                 }
-                Ok(Err(e)) => {
+                Ok(Err(error)) => {
                     self.next_segment = NextSegment::None;
-                    self.out_of_space = is_full(&e);
+                    self.out_of_space = is_full(&error);
                 }
                 Err(TryRecvError::Disconnected) => self.next_segment = NextSegment::None,
                 Err(TryRecvError::Empty) => {}
@@ -246,7 +253,7 @@ impl Log {
     }
 
     fn begin_segment(&mut self) -> io::Result<()> {
-        let number = self.segments.last().map_or(1, |s| s.number + 1);
+        let number = self.segments.last().map_or(1, |segment| segment.number + 1);
         let name = format!("{PREFIX}{number:016x}");
 
         let ready = match std::mem::replace(&mut self.next_segment, NextSegment::None) {
@@ -264,7 +271,7 @@ impl Log {
             // The first segment, or one whose preallocation failed.
             self.disk
                 .create_zeroed(&name, self.sizes.first_segment_bytes)
-                .inspect_err(|e| self.out_of_space = is_full(e))?;
+                .inspect_err(|error| self.out_of_space = is_full(error))?;
         }
 
         self.segments.push(Segment { name, number, bytes: 0, preallocated, last_index: 0 });
@@ -339,13 +346,13 @@ impl Log {
 }
 
 /// Whether an error only means that the disk is full.
-pub fn is_full(e: &io::Error) -> bool {
-    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }
 
 /// Marks an error as fatal, whatever its kind, because the state on disk is unknown.
-fn uncertain(e: io::Error) -> io::Error {
-    io::Error::other(e)
+fn uncertain(error: io::Error) -> io::Error {
+    io::Error::other(error)
 }
 
 /// Appends an item to a batch: length, kind and message.
@@ -361,7 +368,7 @@ fn push(buffer: &mut Vec<u8>, kind: u8, message: &impl prost::Message) {
 impl RecoveredLog {
     /// Checks that there is no gap between the newest snapshot and the log.
     pub fn check_no_gap(&self, snapshot_index: u64) -> Result<(), LogError> {
-        match self.entries.first().map(|e| e.index) {
+        match self.entries.first().map(|entry| entry.index) {
             Some(next) if next > snapshot_index + 1 => {
                 Err(LogError::Gap { file: "the log".into(), last: snapshot_index, next })
             }
@@ -385,17 +392,18 @@ impl RecoveredLog {
     fn replay_item(&mut self, payload: &[u8], segment: &mut Segment, file: &str) -> Result<bool, LogError> {
         match payload.split_first() {
             Some((&KIND_HARD_STATE, body)) => match HardState::decode(body) {
-                Ok(hs) => self.hard_state = hs,
+                Ok(state) => self.hard_state = state,
                 Err(_) => return Ok(false),
             },
             Some((&KIND_ENTRY, body)) => {
                 let Ok(entry) = Entry::decode(body) else { return Ok(false) };
                 segment.last_index = entry.index;
 
-                if bug!("log_suffix_not_replaced") && self.entries.last().is_some_and(|e| e.index >= entry.index) {
+                if bug!("log_suffix_not_replaced") && self.entries.last().is_some_and(|last| last.index >= entry.index)
+                {
                     return Ok(true);
                 }
-                while self.entries.last().is_some_and(|e| e.index >= entry.index) {
+                while self.entries.last().is_some_and(|last| last.index >= entry.index) {
                     self.entries.pop();
                 }
 

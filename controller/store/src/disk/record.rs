@@ -45,7 +45,7 @@ pub enum ReadResult<'a> {
 pub fn next(data: &[u8], offset: usize) -> ReadResult<'_> {
     let rest = &data[offset.min(data.len())..];
     // Files are preallocated with zeros.
-    if rest.iter().take(HEADER).all(|b| *b == 0) && rest.iter().all(|b| *b == 0) {
+    if rest.iter().take(HEADER).all(|byte| *byte == 0) && rest.iter().all(|byte| *byte == 0) {
         return ReadResult::End;
     }
     match valid_payload(rest) {
@@ -59,7 +59,7 @@ pub fn next(data: &[u8], offset: usize) -> ReadResult<'_> {
 pub fn is_torn_tail(data: &[u8], offset: usize) -> bool {
     // Errs towards corruption: a torn batch that contains a record as a value stops the replica, whereas the opposite
     // mistake would lose data.
-    let last = data.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1);
+    let last = data.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
     !(offset + 1..last).any(|at| valid_payload(&data[at..]).is_some())
 }
 

@@ -71,17 +71,17 @@ pub async fn expire_leases(store: Store) -> TaskResult {
                 })
                 .collect();
 
-            let mut failed = false;
+            let mut has_failed = false;
             for revocation in revocations {
                 match revocation.await? {
                     Ok(_) | Err(Error::LeaseNotFound(_)) => {}
                     Err(error) => {
                         tasks::report_item_error(&format_args!("revoking an expired lease: {error}"));
-                        failed = true;
+                        has_failed = true;
                     }
                 }
             }
-            if failed {
+            if has_failed {
                 tokio::time::sleep(REVOKE_RETRY_DELAY).await;
             }
             continue;
@@ -119,7 +119,7 @@ pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
             let is_over_quota = quota > 0 && kv.size() > quota && !machine.is_full();
             let has_space_again = machine.is_full() && (quota == 0 || kv.size() < quota / 100 * QUOTA_CLEAR_PERCENT);
             let alarms_to_clear = match has_space_again {
-                true => machine.alarms.iter().filter(|a| a.kind == AlarmKind::NoSpace).copied().collect(),
+                true => machine.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace).copied().collect(),
                 false => Vec::new(),
             };
             Upkeep { compact_to, is_over_quota, alarms_to_clear }
@@ -196,14 +196,15 @@ struct TransferCandidates {
 
 impl TransferCandidates {
     /// The next candidate: the untried, nearly up-to-date voter with the longest log.
-    fn next(&mut self, group: &[Progress], own: MemberId, committed: u64, now_ms: u64) -> Option<MemberId> {
+    fn next(&mut self, group: &[Progress], own_id: MemberId, committed: u64, now_ms: u64) -> Option<MemberId> {
         let wait = TRANSFER_BACKOFF_MAX.min(TRANSFER_BACKOFF * 2u32.saturating_pow(self.rounds));
         if self.idle_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= wait.as_millis() as u64) {
             *self = TransferCandidates { rounds: self.rounds.saturating_add(1).min(16), ..Default::default() };
         }
 
-        let is_eligible = |m: &Progress| m.votes && m.id != own && m.matched + TRANSFEREE_LAG_MAX >= committed;
-        let transferee = most_up_to_date(group, |m| is_eligible(m) && !self.tried.contains(&m.id));
+        let is_eligible =
+            |member: &Progress| member.votes && member.id != own_id && member.matched + TRANSFEREE_LAG_MAX >= committed;
+        let transferee = most_up_to_date(group, |member| is_eligible(member) && !self.tried.contains(&member.id));
         match transferee {
             Some(transferee) => {
                 self.tried.insert(transferee);

@@ -41,8 +41,8 @@ impl Store {
     /// The members by current voting status: `learner` is also true for those that are still catching up.
     pub fn members(&self) -> Vec<Member> {
         let machine = self.shared().read_machine();
-        let votes = |id| machine.conf_state.voters.contains(id) || machine.conf_state.voters_outgoing.contains(id);
-        machine.members.values().map(|m| Member { learner: !votes(&m.id), ..m.clone() }).collect()
+        let is_voter = |id| machine.conf_state.voters.contains(id) || machine.conf_state.voters_outgoing.contains(id);
+        machine.members.values().map(|member| Member { learner: !is_voter(&member.id), ..member.clone() }).collect()
     }
 
     pub(crate) fn record(&self, id: MemberId) -> Option<Member> {
@@ -130,13 +130,13 @@ impl Store {
     /// it.
     pub(crate) fn unstarted_member(&self, peer_addr: &str) -> Option<Member> {
         let machine = self.shared().read_machine();
-        machine.members.values().find(|m| m.peer_addr == peer_addr && m.name.is_empty()).cloned()
+        machine.members.values().find(|member| member.peer_addr == peer_addr && member.name.is_empty()).cloned()
     }
 
     /// Sends this member's current address directly to the known peers. The leader may still be dialling its old
     /// address, in which case this member never learns of a leader to announce itself to.
     async fn announce_to_peers(&self, this: &Member) {
-        for other in self.members().into_iter().filter(|m| m.id != this.id) {
+        for other in self.members().into_iter().filter(|member| member.id != this.id) {
             let Some(channel) = self.transport().channel_to(other.id) else { continue };
             let change = Some(pb::change_request::Change::Update(member_to_pb(this)));
             let mut client = transport::client(channel);
@@ -165,7 +165,7 @@ impl Store {
 
 /// Stops a member that finds its own removal in the log; it would otherwise wait for a leader forever.
 pub async fn stop_when_removed(store: Store) -> TaskResult {
-    let mut belonged = false;
+    let mut was_member = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let belongs = {
@@ -173,11 +173,11 @@ pub async fn stop_when_removed(store: Store) -> TaskResult {
             machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
         };
 
-        if belonged && !belongs {
+        if was_member && !belongs {
             store.shared().fail(Failure::Removed { witness: "its own log".into() });
             return Ok(());
         }
-        belonged = belongs;
+        was_member = belongs;
     }
 }
 
@@ -187,9 +187,9 @@ fn in_conf_state(conf: &ConfState, id: MemberId) -> bool {
         .any(|half| half.contains(&id))
 }
 
-/// Announces this member's name and addresses if they changed with this start. With a `bound` key, always announces its
+/// Announces this member's name and addresses if they changed with this start. With a bound key, always announces its
 /// key hash, and repeats that (see [`reannounce_key`]) because older members may have dropped it.
-pub async fn announce(store: Store, mut this: Member, bound: bool) -> TaskResult {
+pub async fn announce(store: Store, mut this: Member, is_bound: bool) -> TaskResult {
     let mut leadership = store.leadership();
     loop {
         let has_leader = leadership.wait_for(|leadership| leadership.leader.is_some());
@@ -201,11 +201,11 @@ pub async fn announce(store: Store, mut this: Member, bound: bool) -> TaskResult
         let trigger = AnnounceTrigger::current(&store);
         if let Some(known) = store.record(this.id) {
             this.learner = known.learner;
-            if !bound {
+            if !is_bound {
                 this.key_hash = known.key_hash.clone();
             }
-            if (known == this && !bound) || submit_record(&store, this.clone()).await {
-                if bound {
+            if (known == this && !is_bound) || submit_record(&store, this.clone()).await {
+                if is_bound {
                     reannounce_key(store, this, trigger).await?;
                 }
                 return Ok(());
@@ -225,7 +225,7 @@ struct AnnounceTrigger {
 impl AnnounceTrigger {
     fn current(store: &Store) -> AnnounceTrigger {
         let machine = store.shared().read_machine();
-        let keys = machine.members.values().map(|m| (m.id, m.key_hash.clone())).collect();
+        let keys = machine.members.values().map(|member| (member.id, member.key_hash.clone())).collect();
         AnnounceTrigger { term: store.term(), keys }
     }
 }

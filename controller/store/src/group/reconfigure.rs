@@ -59,8 +59,10 @@ impl Store {
 
     fn check_address(&self, member: &Member) -> Result<(), Error> {
         let machine = self.shared().read_machine();
-        let taken = |m: &&Member| m.id != member.id && m.peer_addr == member.peer_addr && !m.peer_addr.is_empty();
-        match machine.members.values().find(taken) {
+        let is_taken = |other: &&Member| {
+            other.id != member.id && other.peer_addr == member.peer_addr && !other.peer_addr.is_empty()
+        };
+        match machine.members.values().find(is_taken) {
             Some(other) => {
                 let problem = format!("the address {} belongs to member {:x}", other.peer_addr, other.id);
                 Err(member_error(member.id, MemberCode::AddressTaken, problem))
@@ -72,8 +74,8 @@ impl Store {
     /// Adds a member as a learner; it becomes a voter once it has caught up. Idempotent, because an earlier attempt may
     /// have been interrupted.
     pub(crate) async fn add_member(&self, member: Member) -> Result<(), Error> {
-        let taken = |m: &Member| m.id != member.id && m.name == member.name && !m.name.is_empty();
-        if let Some(other) = self.members().into_iter().find(taken) {
+        let is_taken = |other: &Member| other.id != member.id && other.name == member.name && !other.name.is_empty();
+        if let Some(other) = self.members().into_iter().find(is_taken) {
             let problem = format!("the name {:?} belongs to member {:x}; choose another name", other.name, other.id);
             return Err(member_error(member.id, MemberCode::NameTaken, problem));
         }
@@ -167,7 +169,7 @@ impl Store {
 
     /// Clears the learner flag in the member's record.
     async fn mark_promoted(&self, id: MemberId) -> Result<(), Error> {
-        match self.record(id).filter(|m| m.learner) {
+        match self.record(id).filter(|member| member.learner) {
             Some(member) => self.submit(0, CommandKind::Member(Member { learner: false, ..member })).await.map(|_| ()),
             None => Ok(()),
         }
@@ -184,21 +186,24 @@ impl Store {
 
     async fn has_caught_up(&self, id: MemberId) -> bool {
         let progress = self.progress().await;
-        let newest = progress.iter().map(|m| m.matched).max().unwrap_or(0);
-        progress.iter().any(|m| m.id == id && m.matched > 0 && m.matched + CAUGHT_UP_ENTRIES >= newest)
+        let newest = progress.iter().map(|member| member.matched).max().unwrap_or(0);
+        progress
+            .iter()
+            .any(|member| member.id == id && member.matched > 0 && member.matched + CAUGHT_UP_ENTRIES >= newest)
     }
 
     /// Rejects a voter set unless a majority of it responds, since otherwise nothing could be committed afterwards, not
     /// even a rollback. A member responds if it acknowledges a new no-op entry.
     async fn check_majority(&self, voters: &[MemberId]) -> Result<(), Error> {
         self.submit(0, CommandKind::Noop).await?;
-        let newest = self.progress().await.iter().map(|m| m.matched).max().unwrap_or(0);
+        let newest = self.progress().await.iter().map(|member| member.matched).max().unwrap_or(0);
         let deadline = tokio::time::Instant::now() + ACK_TIMEOUT;
 
         loop {
             let progress = self.progress().await;
-            let acknowledged = |id: &&MemberId| progress.iter().any(|m| m.id == **id && m.matched >= newest);
-            let count = voters.iter().filter(acknowledged).count();
+            let has_acknowledged =
+                |id: &&MemberId| progress.iter().any(|member| member.id == **id && member.matched >= newest);
+            let count = voters.iter().filter(has_acknowledged).count();
             if count > voters.len() / 2 {
                 return Ok(());
             }
@@ -216,7 +221,7 @@ impl Store {
     /// Transfers leadership to the most up-to-date of these members.
     async fn transfer_to_best(&self, candidates: &[MemberId]) -> Result<(), Error> {
         let progress = self.progress().await;
-        match most_up_to_date(&progress, |m| candidates.contains(&m.id)) {
+        match most_up_to_date(&progress, |member| candidates.contains(&member.id)) {
             Some(transferee) => self.move_leader(transferee).await,
             None => Err(Error::NotLeader),
         }
@@ -236,7 +241,7 @@ impl Store {
 
         self.shared().input(Input::TransferTo(to));
         let mut leadership = self.leadership();
-        let moved = leadership.wait_for(|l| l.leader.is_some_and(|id| id != self.id()));
+        let moved = leadership.wait_for(|state| state.leader.is_some_and(|id| id != self.id()));
         match tokio::time::timeout(Duration::from_secs(3), moved).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(member_error(to, MemberCode::Undecided, "it did not take over within 3 s")),
@@ -268,12 +273,12 @@ impl Store {
     fn conf_reflects(&self, id: MemberId, change: ConfChangeType) -> bool {
         let machine = self.shared().read_machine();
         let conf = &machine.conf_state;
-        let votes = conf.voters.contains(&id);
-        let learns = conf.learners.contains(&id);
+        let is_voter = conf.voters.contains(&id);
+        let is_learner = conf.learners.contains(&id);
         let matches_change = match change {
-            ConfChangeType::AddNode => votes,
-            ConfChangeType::AddLearnerNode => votes || learns,
-            ConfChangeType::RemoveNode => !votes && !learns,
+            ConfChangeType::AddNode => is_voter,
+            ConfChangeType::AddLearnerNode => is_voter || is_learner,
+            ConfChangeType::RemoveNode => !is_voter && !is_learner,
         };
         matches_change && conf.voters_outgoing.is_empty()
     }
@@ -289,7 +294,7 @@ pub async fn auto_promote(store: Store) -> TaskResult {
         let ready: Vec<_> = {
             let machine = store.shared().read_machine();
             let learners = machine.conf_state.learners.iter();
-            learners.filter(|id| machine.members.get(id).is_some_and(|m| !m.learner)).copied().collect()
+            learners.filter(|id| machine.members.get(id).is_some_and(|member| !member.learner)).copied().collect()
         };
 
         let mut steps = Vec::new();

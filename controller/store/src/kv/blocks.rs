@@ -154,10 +154,10 @@ impl Blocks {
         needed > self.block_bytes / LARGE_PART
     }
 
-    fn open(&mut self, needed: usize, in_history: bool) -> u32 {
+    fn open(&mut self, needed: usize, is_in_history: bool) -> u32 {
         let bytes = if self.is_large(needed) { needed } else { self.block_bytes };
         let memory = Memory::Open(Vec::with_capacity(bytes));
-        self.blocks.insert(Block { memory, live: 0, in_history, is_sparse: false })
+        self.blocks.insert(Block { memory, live: 0, in_history: is_in_history, is_sparse: false })
     }
 
     fn has_space(&self, block: u32, needed: usize) -> bool {
@@ -278,7 +278,8 @@ impl Blocks {
         let first = |number: &u32| self.blocks.get(*number).map(|block| Record::decode(block.memory.bytes()).0);
         // A revision's records may start at the end of the block preceding the first block that starts with that
         // revision.
-        let later = self.history.partition_point(|block| first(block).is_some_and(|r| r.mod_revision < start));
+        let later =
+            self.history.partition_point(|block| first(block).is_some_and(|record| record.mod_revision < start));
         let blocks = self.history.range(later.saturating_sub(1)..);
         blocks.flat_map(move |block| self.records(*block)).skip_while(move |(_, record)| record.mod_revision < start)
     }

@@ -23,7 +23,7 @@ fn key(i: u64) -> Bytes {
 /// CPU time of this thread, which is less affected by other load than wall time.
 fn now() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    Duration::from_nanos(text.split(' ').next().and_then(|on| on.parse().ok()).unwrap_or(0))
+    Duration::from_nanos(text.split(' ').next().and_then(|field| field.parse().ok()).unwrap_or(0))
 }
 
 #[test]
@@ -36,11 +36,11 @@ fn a_million_keys() {
         kv.txn(&Txn::of(Op::put(key(i), vec![b'v'; VALUE_BYTES]))).unwrap();
     }
     let (filled, bytes) = (now() - begin, (anonymous() - before) as f64);
-    let each = |bytes: f64| bytes / KEYS as f64;
+    let per_key = |bytes: f64| bytes / KEYS as f64;
     let nanoseconds = |time: Duration| time.as_nanos() as f64 / KEYS as f64;
     println!("put: {:.0} ns", nanoseconds(filled));
-    println!("total: {:.0} MiB, {:.1} bytes per key", bytes / (1 << 20) as f64, each(bytes));
-    println!("key and value: {:.1} bytes", each(kv.size() as f64));
+    println!("total: {:.0} MiB, {:.1} bytes per key", bytes / (1 << 20) as f64, per_key(bytes));
+    println!("key and value: {:.1} bytes", per_key(kv.size() as f64));
     let begin = now();
     let found = (0..KEYS).filter(|i| {
         let range = KeyRange::key(key(i * 7_919 % KEYS));
@@ -55,8 +55,8 @@ fn a_million_keys() {
     }
     println!("range read per key: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
-    let all = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..Default::default() };
-    assert_eq!(kv.range(&all).unwrap().count as u64, KEYS);
+    let count_all = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..Default::default() };
+    assert_eq!(kv.range(&count_all).unwrap().count as u64, KEYS);
     println!("count per key: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
     let changes = kv.changes_from(1).unwrap().filter(|change| change.event().prev.is_none());

@@ -155,8 +155,8 @@ impl Index {
 
     /// Adds a key with its versions, oldest first. It must sort after all existing keys.
     pub fn append(&mut self, key: &[u8], versions: &[RecordRef]) {
-        let full = self.leaves.last_key_value().is_none_or(|(_, leaf)| leaf.places.len() >= self.leaf_keys);
-        if full {
+        let is_full = self.leaves.last_key_value().is_none_or(|(_, leaf)| leaf.places.len() >= self.leaf_keys);
+        if is_full {
             self.leaves.insert(key.into(), Leaf::default());
         }
         let Some(mut last) = self.leaves.last_entry() else { return };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Leases {
-    all: BTreeMap<LeaseId, Entry>,
+    by_id: BTreeMap<LeaseId, Entry>,
 }
 
 struct Entry {
@@ -21,16 +21,16 @@ struct Entry {
 
 impl Leases {
     pub fn restore(&mut self, lease: Lease) {
-        self.all.insert(lease.id, Entry { ttl_s: lease.ttl_s, keys: BTreeSet::new() });
+        self.by_id.insert(lease.id, Entry { ttl_s: lease.ttl_s, keys: BTreeSet::new() });
     }
 
     pub fn contains(&self, id: LeaseId) -> bool {
-        self.all.contains_key(&id)
+        self.by_id.contains_key(&id)
     }
 
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
         if id != 0
-            && let Some(lease) = self.all.get_mut(&id)
+            && let Some(lease) = self.by_id.get_mut(&id)
         {
             lease.keys.insert(key.into());
         }
@@ -38,7 +38,7 @@ impl Leases {
 
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if id != 0
-            && let Some(lease) = self.all.get_mut(&id)
+            && let Some(lease) = self.by_id.get_mut(&id)
         {
             lease.keys.remove(key);
         }
@@ -56,7 +56,7 @@ impl Kv {
 
     /// Revokes a lease, deleting its keys in order at one revision.
     pub fn revoke(&mut self, id: LeaseId) -> Result<Vec<Arc<Event>>, Error> {
-        let Some(lease) = self.leases.all.remove(&id) else { return Err(Error::LeaseNotFound(id)) };
+        let Some(lease) = self.leases.by_id.remove(&id) else { return Err(Error::LeaseNotFound(id)) };
         let mut events = Vec::new();
         let next = self.revision() + 1;
         for key in lease.keys.into_iter().skip(bug!("lease_end_leaves_a_key") as usize) {
@@ -67,13 +67,13 @@ impl Kv {
     }
 
     pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
-        self.leases.all.iter().map(|(id, lease)| Lease { id: *id, ttl_s: lease.ttl_s })
+        self.leases.by_id.iter().map(|(id, lease)| Lease { id: *id, ttl_s: lease.ttl_s })
     }
 
     /// The keys attached to a lease, in order.
     pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         self.leases
-            .all
+            .by_id
             .get(&id)
             .map(|lease| lease.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect())
             .unwrap_or_default()

@@ -58,7 +58,9 @@ impl Kv {
         pairs: impl Iterator<Item = KeyValue>,
     ) -> Self {
         let mut kv = Kv { revision, compacted, ..Default::default() };
-        leases.for_each(|lease| kv.leases.restore(lease));
+        for lease in leases {
+            kv.leases.restore(lease);
+        }
 
         let pairs: Vec<KeyValue> = pairs.collect();
         // Compacted versions are dropped here, because a sweep finds them through history that is no longer available.
@@ -144,9 +146,9 @@ impl Kv {
         let record = self.blocks.get(at);
         self.size += record.size();
         self.live += record.size();
-        self.live -= prev.as_ref().map_or(0, |p| Record::of(p).size());
+        self.live -= prev.as_ref().map_or(0, |prev| Record::of(prev).size());
 
-        let prev_lease = prev.as_ref().map_or(0, |p| p.lease);
+        let prev_lease = prev.as_ref().map_or(0, |prev| prev.lease);
         if prev_lease != record.lease {
             self.leases.detach(prev_lease, record.key);
             self.leases.attach(record.lease, record.key);
@@ -188,10 +190,10 @@ impl Kv {
 fn version<'a>(put: &'a Put, prev: Option<&'a KeyValue>, revision: Revision) -> Record<'a> {
     Record {
         key: &put.key,
-        value: prev.filter(|_| put.ignore_value).map_or(&put.value[..], |p| &p.value[..]),
-        create_revision: prev.map_or(revision, |p| p.create_revision),
+        value: prev.filter(|_| put.ignore_value).map_or(&put.value[..], |prev| &prev.value[..]),
+        create_revision: prev.map_or(revision, |prev| prev.create_revision),
         mod_revision: revision,
-        version: prev.map_or(1, |p| p.version + 1),
-        lease: prev.filter(|_| put.ignore_lease).map_or(put.lease, |p| p.lease),
+        version: prev.map_or(1, |prev| prev.version + 1),
+        lease: prev.filter(|_| put.ignore_lease).map_or(put.lease, |prev| prev.lease),
     }
 }

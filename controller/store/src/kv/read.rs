@@ -30,8 +30,8 @@ impl Kv {
     pub(super) fn check_revision(&self, revision: Revision) -> Result<(), Error> {
         match revision {
             0 => Ok(()),
-            r if r > self.revision => Err(Error::Future { requested: r, current: self.revision }),
-            r if r < self.compacted => Err(Error::Compacted { requested: r, oldest: self.compacted }),
+            requested if requested > self.revision => Err(Error::Future { requested, current: self.revision }),
+            requested if requested < self.compacted => Err(Error::Compacted { requested, oldest: self.compacted }),
             _ => Ok(()),
         }
     }
@@ -101,12 +101,12 @@ impl Kv {
 
     /// Whether a comparison holds; with a range, for every key in it. A missing key compares as all zeros.
     pub(super) fn holds(&self, compare: &Compare) -> bool {
-        let mut any = false;
-        let all = self.read(&compare.range, Revision::MAX).all(|(_, record)| {
-            any = true;
+        let mut has_keys = false;
+        let all_hold = self.read(&compare.range, Revision::MAX).all(|(_, record)| {
+            has_keys = true;
             compares(compare, Some(&record))
         });
-        if any { all } else { compares(compare, None) }
+        if has_keys { all_hold } else { compares(compare, None) }
     }
 }
 
@@ -127,12 +127,12 @@ impl<'a, I: Iterator<Item = &'a [RecordRef]>> Iterator for Walk<'a, I> {
     fn next(&mut self) -> Option<&'a [RecordRef]> {
         match self {
             Walk::One(versions) => versions.take(),
-            Walk::Many(all) => all.next(),
+            Walk::Many(walk) => walk.next(),
         }
     }
 }
 
-fn sort(kvs: &mut [KeyValue], target: SortTarget, descending: bool) {
+fn sort(kvs: &mut [KeyValue], target: SortTarget, is_descending: bool) {
     match target {
         SortTarget::Key => kvs.sort_by(|a, b| a.key.cmp(&b.key)),
         SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
@@ -140,26 +140,26 @@ fn sort(kvs: &mut [KeyValue], target: SortTarget, descending: bool) {
         SortTarget::ModRevision => kvs.sort_by_key(|kv| kv.mod_revision),
         SortTarget::Value => kvs.sort_by(|a, b| a.value.cmp(&b.value)),
     }
-    if descending {
+    if is_descending {
         kvs.reverse();
     }
 }
 
 fn compares(compare: &Compare, kv: Option<&Record>) -> bool {
-    fn cmp<T: Ord + ?Sized>(op: CompareOp, a: &T, b: &T) -> bool {
+    fn cmp<T: Ord + ?Sized>(op: CompareOp, left: &T, right: &T) -> bool {
         match op {
-            CompareOp::Equal => a == b,
-            CompareOp::NotEqual => a != b,
-            CompareOp::Greater => a > b,
-            CompareOp::Less => a < b,
+            CompareOp::Equal => left == right,
+            CompareOp::NotEqual => left != right,
+            CompareOp::Greater => left > right,
+            CompareOp::Less => left < right,
         }
     }
     let op = compare.op;
     match &compare.target {
-        CompareTarget::Version(v) => cmp(op, &kv.map_or(0, |k| k.version), v),
-        CompareTarget::CreateRevision(v) => cmp(op, &kv.map_or(0, |k| k.create_revision), v),
-        CompareTarget::ModRevision(v) => cmp(op, &kv.map_or(0, |k| k.mod_revision), v),
-        CompareTarget::Lease(v) => cmp(op, &kv.map_or(0, |k| k.lease), v),
-        CompareTarget::Value(v) => kv.is_some_and(|k| cmp(op, k.value, &v[..])),
+        CompareTarget::Version(expected) => cmp(op, &kv.map_or(0, |record| record.version), expected),
+        CompareTarget::CreateRevision(expected) => cmp(op, &kv.map_or(0, |record| record.create_revision), expected),
+        CompareTarget::ModRevision(expected) => cmp(op, &kv.map_or(0, |record| record.mod_revision), expected),
+        CompareTarget::Lease(expected) => cmp(op, &kv.map_or(0, |record| record.lease), expected),
+        CompareTarget::Value(expected) => kv.is_some_and(|record| cmp(op, record.value, &expected[..])),
     }
 }

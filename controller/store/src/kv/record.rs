@@ -79,10 +79,10 @@ impl<'a> Record<'a> {
 
     /// Copies it to a pair whose key and value share one allocation.
     pub fn to_pair(self) -> KeyValue {
-        let mut both = Vec::with_capacity(self.size());
-        both.extend_from_slice(self.key);
-        both.extend_from_slice(self.value);
-        let mut key = Bytes::from(both);
+        let mut buffer = Vec::with_capacity(self.size());
+        buffer.extend_from_slice(self.key);
+        buffer.extend_from_slice(self.value);
+        let mut key = Bytes::from(buffer);
         let value = key.split_off(self.key.len());
         self.with_bytes(key, value)
     }

@@ -99,7 +99,9 @@ impl Kv {
         let mut last = None;
         for versions in self.index.range(&self.blocks, &from, None).take(max) {
             let records = versions.iter().map(|at| (*at, self.blocks.get(*at)));
-            pairs.extend(records.take_while(|(_, r)| r.mod_revision <= at).map(|(at, record)| self.pair(at, record)));
+            pairs.extend(
+                records.take_while(|(_, record)| record.mod_revision <= at).map(|(at, record)| self.pair(at, record)),
+            );
             last = versions.last();
         }
         (pairs, last.map(|at| Bytes::copy_from_slice(self.blocks.key(*at))))
@@ -137,7 +139,7 @@ impl Hasher {
     }
 
     pub fn feed(&mut self, kv: &Arc<KeyValue>) {
-        if self.kept.as_ref().is_some_and(|k| k.key != kv.key) {
+        if self.kept.as_ref().is_some_and(|kept| kept.key != kv.key) {
             self.flush();
         }
         if kv.mod_revision <= self.compacted {

@@ -10,11 +10,11 @@ use std::sync::Arc;
 impl Kv {
     /// Applies a transaction; an error changes nothing. Also returns its events, which all have the new revision.
     pub fn txn(&mut self, txn: &Txn) -> Result<(TxnResponse, Vec<Arc<Event>>), Error> {
-        if let Err(e) = self.check(txn, &mut ChangedKeys::default()) {
+        if let Err(error) = self.check(txn, &mut ChangedKeys::default()) {
             if bug!("failed_txn_partly_applied") {
                 self.apply_partially(txn);
             }
-            return Err(e);
+            return Err(error);
         }
 
         let next = self.revision + 1;
@@ -65,7 +65,7 @@ impl Kv {
     }
 
     fn branch<'t>(&self, txn: &'t Txn) -> &'t [Op] {
-        if txn.compare.iter().all(|c| self.holds(c)) { &txn.success } else { &txn.failure }
+        if txn.compare.iter().all(|compare| self.holds(compare)) { &txn.success } else { &txn.failure }
     }
 
     fn run(&mut self, txn: &Txn, revision: Revision, events: &mut Vec<Arc<Event>>) -> TxnResponse {
@@ -75,7 +75,7 @@ impl Kv {
     }
 
     fn plan(&self, txn: &Txn) -> Plan {
-        let succeeded = txn.compare.iter().all(|c| self.holds(c));
+        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { &txn.success } else { &txn.failure };
         let nested = branch.iter().filter_map(|op| match op {
             Op::Txn(nested) => Some(self.plan(nested)),
@@ -110,7 +110,7 @@ impl Kv {
     }
 
     fn run_reads(&self, txn: &Txn) -> TxnResponse {
-        let succeeded = txn.compare.iter().all(|c| self.holds(c));
+        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { &txn.success } else { &txn.failure };
         let responses = branch.iter().filter_map(|op| match op {
             Op::Range(range) => Some(OpResponse::Range(self.range_unchecked(range))),
@@ -132,7 +132,7 @@ struct Plan {
 #[derive(Default)]
 struct ChangedKeys {
     first: Option<Bytes>,
-    more: HashSet<Bytes>,
+    others: HashSet<Bytes>,
 }
 
 impl ChangedKeys {
@@ -141,7 +141,7 @@ impl ChangedKeys {
             self.first = Some(key.clone());
             return Ok(());
         };
-        let is_duplicate = first == key || !self.more.insert(key.clone());
+        let is_duplicate = first == key || !self.others.insert(key.clone());
         if is_duplicate {
             return Err(Error::DuplicateKey(text(key)));
         }
@@ -149,7 +149,7 @@ impl ChangedKeys {
     }
 
     fn delete(&mut self, range: &KeyRange) -> Result<(), Error> {
-        match self.first.iter().chain(&self.more).find(|key| range.contains(key)) {
+        match self.first.iter().chain(&self.others).find(|key| range.contains(key)) {
             Some(key) => Err(Error::DuplicateKey(text(key))),
             None => Ok(()),
         }

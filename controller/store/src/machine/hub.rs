@@ -127,7 +127,9 @@ impl Index {
 
     fn drop_feed(&mut self, feed: u64) {
         if let Some(sink) = self.feeds.remove(&feed) {
-            sink.joined.keys().for_each(|range| self.forget(feed, range));
+            for range in sink.joined.keys() {
+                self.forget(feed, range);
+            }
         }
     }
 
@@ -158,7 +160,7 @@ impl Hub {
         let mut touched = Vec::new();
 
         for ((start, end), subscriptions) in ranges.iter() {
-            let is_in_range = |e: &&Arc<Event>| e.kv.key >= *start && (end[..] == [0] || e.kv.key < *end);
+            let is_in_range = |event: &&Arc<Event>| event.kv.key >= *start && (end[..] == [0] || event.kv.key < *end);
             let events: Vec<_> = events.iter().filter(is_in_range).cloned().collect();
             if !events.is_empty() {
                 let published = PublishedEvents { revision, events, ..Default::default() };
@@ -168,7 +170,7 @@ impl Hub {
 
         if !keys.is_empty() {
             let mut by_key: Vec<(&Bytes, Vec<Arc<Event>>)> = Vec::new();
-            for event in events.iter().filter(|e| keys.contains_key(&e.kv.key)) {
+            for event in events.iter().filter(|event| keys.contains_key(&event.kv.key)) {
                 match by_key.iter_mut().find(|(key, _)| **key == event.kv.key) {
                     Some((_, events_of_key)) => events_of_key.push(event.clone()),
                     None => by_key.push((&event.kv.key, vec![event.clone()])),
@@ -323,8 +325,8 @@ impl Feed {
 
         let mut found = CatchUp { events: Vec::new(), next: from, joined: None };
         for (scanned, change) in past.enumerate() {
-            let enough = scanned >= CHANGES_PER_SCAN || found.events.len() >= events_max;
-            if enough && change.revision() >= found.next {
+            let has_enough = scanned >= CHANGES_PER_SCAN || found.events.len() >= events_max;
+            if has_enough && change.revision() >= found.next {
                 return Ok(found);
             }
             if range.contains(change.key()) {
@@ -411,7 +413,7 @@ impl Watcher {
                     return Ok(batch);
                 }
                 Err(WatchError::Lagged { .. }) => return Err(WatchError::Lagged { delivered: self.delivered }),
-                Err(e) => return Err(e),
+                Err(error) => return Err(error),
             }
         }
     }

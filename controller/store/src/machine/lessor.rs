@@ -33,7 +33,9 @@ impl Lessor {
         self.stop();
         self.term = term;
         let early_ms = if bug!("new_leader_counts_leases_from_before") { 1_500 } else { 0 };
-        leases.for_each(|lease| self.set(lease, now_ms.saturating_sub(early_ms)));
+        for lease in leases {
+            self.set(lease, now_ms.saturating_sub(early_ms));
+        }
     }
 
     /// Stops tracking.
@@ -65,7 +67,7 @@ impl Lessor {
 
     /// Renews a lease. `None` if it does not exist, or has expired and is being revoked.
     pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Option<LeaseTime> {
-        let tracked = self.leases.get(&id).filter(|c| c.deadline_ms > now_ms)?;
+        let tracked = self.leases.get(&id).filter(|lease| lease.deadline_ms > now_ms)?;
         let ttl_s = tracked.ttl_s;
         self.set(Lease { id, ttl_s }, now_ms);
         Some(LeaseTime { left_ms: ttl_s.saturating_mul(1000), granted_s: ttl_s })

@@ -155,7 +155,7 @@ impl Machine {
 
     /// Whether only deletes, reads and compaction are accepted.
     pub fn is_full(&self) -> bool {
-        self.alarms.iter().any(|a| a.kind == AlarmKind::NoSpace)
+        self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace)
     }
 
     fn record(&mut self, origin: u64, sequence: u64, index: u64) -> bool {
@@ -164,7 +164,11 @@ impl Machine {
         let is_new = session.record(sequence);
 
         if self.sessions.len() > SESSIONS_MAX
-            && let Some(idle) = self.sessions.iter().min_by_key(|(o, s)| (s.last_index, **o)).map(|(o, _)| *o)
+            && let Some(idle) = self
+                .sessions
+                .iter()
+                .min_by_key(|(origin, session)| (session.last_index, **origin))
+                .map(|(origin, _)| *origin)
         {
             self.sessions.remove(&idle);
         }
@@ -185,15 +189,15 @@ impl Machine {
             sessions: self
                 .sessions
                 .iter()
-                .map(|(origin, s)| pb::Session {
+                .map(|(origin, session)| pb::Session {
                     origin: *origin,
-                    floor: s.floor,
-                    above: s.above.iter().copied().collect(),
-                    last_index: s.last_index,
+                    floor: session.floor,
+                    above: session.above.iter().copied().collect(),
+                    last_index: session.last_index,
                 })
                 .collect(),
-            leases: self.kv.leases().map(|l| pb::LeaseGrant { id: l.id, ttl_s: l.ttl_s }).collect(),
-            alarms: self.alarms.iter().map(|a| alarm_to_pb(a, true)).collect(),
+            leases: self.kv.leases().map(|lease| pb::LeaseGrant { id: lease.id, ttl_s: lease.ttl_s }).collect(),
+            alarms: self.alarms.iter().map(|alarm| alarm_to_pb(alarm, true)).collect(),
             removed_keys: self.removed_keys.clone(),
         }
     }
@@ -201,11 +205,15 @@ impl Machine {
     /// The machine that a snapshot's header and pairs describe.
     pub fn restore(header: pb::SnapshotHeader, pairs: Vec<KeyValue>) -> Self {
         let stored = if bug!("snapshot_without_sessions") { Vec::new() } else { header.sessions };
-        let sessions = stored.into_iter().map(|s| {
-            let session = Session { floor: s.floor, above: s.above.into_iter().collect(), last_index: s.last_index };
-            (s.origin, session)
+        let sessions = stored.into_iter().map(|record| {
+            let session = Session {
+                floor: record.floor,
+                above: record.above.into_iter().collect(),
+                last_index: record.last_index,
+            };
+            (record.origin, session)
         });
-        let leases = header.leases.into_iter().map(|l| Lease { id: l.id, ttl_s: l.ttl_s });
+        let leases = header.leases.into_iter().map(|lease| Lease { id: lease.id, ttl_s: lease.ttl_s });
 
         Machine {
             kv: Kv::restore(
@@ -214,7 +222,7 @@ impl Machine {
                 leases,
                 pairs.into_iter(),
             ),
-            members: header.members.into_iter().map(|m| (m.id, member_from_pb(m))).collect(),
+            members: header.members.into_iter().map(|member| (member.id, member_from_pb(member))).collect(),
             alarms: header.alarms.iter().map(alarm_from_pb).collect(),
             removed_keys: header.removed_keys,
             sessions: sessions.collect(),

@@ -156,21 +156,21 @@ impl Transport {
 
     /// The channel to a member; None if its address is not known.
     pub fn channel_to(&self, id: MemberId) -> Option<Channel> {
-        self.peer(id).map(|p| p.channel)
+        self.peer(id).map(|peer| peer.channel)
     }
 
     fn peer(&self, id: MemberId) -> Option<Peer> {
         let shared = self.shared()?;
         let addr = self.address_of(id)?;
         let mut peers = self.inner.peers.lock();
-        if let Some(peer) = peers.get(&id).filter(|p| p.addr == addr) {
+        if let Some(peer) = peers.get(&id).filter(|peer| peer.addr == addr) {
             return Some(peer.clone());
         }
 
         // Also called from the raft thread, which is outside the tokio runtime.
         let _guard = self.inner.runtime.enter();
         let channel = channel(&addr, self.inner.tls.as_ref())
-            .inspect_err(|e| tracing::warn!("member {id:x} has an address that cannot be dialled, {addr}: {e}"))
+            .inspect_err(|error| tracing::warn!("member {id:x} has an address that cannot be dialled, {addr}: {error}"))
             .ok()?;
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         self.inner.runtime.spawn(send_messages(
@@ -273,7 +273,10 @@ async fn send_messages(
         };
 
         let Some(shared) = shared.upgrade() else { return };
-        if failure.as_ref().is_some_and(|s| s.code() == tonic::Code::PermissionDenied && s.message() == REMOVED) {
+        if failure
+            .as_ref()
+            .is_some_and(|status| status.code() == tonic::Code::PermissionDenied && status.message() == REMOVED)
+        {
             return shared.fail(Failure::Removed { witness: format!("member {to:x} at {addr}") });
         }
 
@@ -283,7 +286,7 @@ async fn send_messages(
         if started.elapsed() > UP_MIN {
             last_logged = None;
         }
-        if let Some(problem) = failure.filter(|p| last_logged.as_ref() != Some(p)) {
+        if let Some(problem) = failure.filter(|problem| last_logged.as_ref() != Some(problem)) {
             tracing::warn!("cannot send messages to member {to:x} at {addr}: {problem}");
             last_logged = Some(problem);
         }
@@ -306,14 +309,16 @@ async fn send_snapshot(shared: Arc<Shared>, channel: Channel, message: Message) 
 
     let held = shared.clone();
     let released = tokio::task::spawn_blocking(move || held.sending.release(&*held.disk, index)).await;
-    if let Ok(Err(e)) = released {
-        tracing::warn!("removing old snapshots of the store failed: {e}; will retry after the next snapshot");
+    if let Ok(Err(error)) = released {
+        tracing::warn!("removing old snapshots of the store failed: {error}; will retry after the next snapshot");
     }
 
     let counter = if sent.is_ok() { &shared.counters.snapshots_sent } else { &shared.counters.snapshots_broken };
     counter.fetch_add(1, Ordering::Relaxed);
-    if let Err(e) = &sent {
-        tracing::info!("sending the snapshot at index {index} to member {to:x} failed: {e}; the transfer will resume");
+    if let Err(error) = &sent {
+        tracing::info!(
+            "sending the snapshot at index {index} to member {to:x} failed: {error}; the transfer will resume"
+        );
     }
     shared.input(Input::SnapshotSent(to, sent.is_ok()));
 }
@@ -327,10 +332,11 @@ async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Me
     // Buffers only one chunk, so that data a slow link cannot take yet stays on disk.
     let (chunks, stream) = mpsc::channel(1);
     let first = pb::SnapshotChunk { offer: Some(offer.to_pb()), data: bytes::Bytes::new() };
-    chunks.try_send(first).map_err(|e| e.to_string())?;
+    chunks.try_send(first).map_err(|error| error.to_string())?;
     let mut client = client(channel);
     let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
-    let mut replies = with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|e| describe_status(&e))?.into_inner();
+    let mut replies =
+        with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|status| describe_status(&status))?.into_inner();
     let mut reply = next_reply(&mut replies, FIRST_REPLY_TIMEOUT).await?;
 
     let mut sent = reply.have;
@@ -365,7 +371,7 @@ async fn next_reply(
     replies: &mut tonic::Streaming<pb::SnapshotAnswer>,
     max: Duration,
 ) -> Result<pb::SnapshotAnswer, String> {
-    let reply = with_timeout(max, replies.message()).await?.map_err(|e| describe_status(&e))?;
+    let reply = with_timeout(max, replies.message()).await?.map_err(|status| describe_status(&status))?;
     reply.ok_or_else(|| "the receiver closed the stream without a reply".to_owned())
 }
 
@@ -375,7 +381,7 @@ async fn with_timeout<T>(max: Duration, work: impl Future<Output = T>) -> Result
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// How long an attempt waits before the same command is sent again.
@@ -397,7 +403,7 @@ pub async fn deliver_proposals(
 
     loop {
         tokio::select! {
-            _ = stopped.wait_for(|s| *s) => {
+            _ = stopped.wait_for(|is_stopped| *is_stopped) => {
                 shared.pending.lock().fail_all(&crate::error::Error::Stopped);
                 return Ok(());
             }
@@ -435,7 +441,9 @@ pub async fn deliver_proposals(
                 // Rejected, or the outcome is unknown. There may be a new leader shortly.
                 tokio::time::sleep(RETRY_MIN).await;
                 let mut pending = shared.pending.lock();
-                proposals.iter().for_each(|p| pending.send_again(p.command.sequence));
+                for proposal in &proposals {
+                    pending.send_again(proposal.command.sequence);
+                }
                 drop(pending);
                 shared.pending_changed.notify_one();
             }
@@ -450,7 +458,7 @@ async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Prop
     let mut client = client(channel);
     let mut left = proposals;
     while !left.is_empty() {
-        let commands = batch(left.iter().map(|p| p.encoded.clone()));
+        let commands = batch(left.iter().map(|proposal| proposal.encoded.clone()));
         left = &left[commands.len()..];
 
         let call = client.forward(pb::Forwarded { commands });
@@ -478,8 +486,8 @@ pub async fn join(
         for addr in addrs.clone() {
             let channel = match channel(&addr, tls) {
                 Ok(channel) => channel,
-                Err(e) => {
-                    problem = format!("{addr}: {e}");
+                Err(status) => {
+                    problem = format!("{addr}: {status}");
                     continue;
                 }
             };
@@ -497,14 +505,14 @@ pub async fn join(
                     addrs.extend(seeds.iter().cloned());
                     break;
                 }
-                Err(e) if e.code() == tonic::Code::FailedPrecondition => {
-                    let problem = e.message().to_owned();
+                Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                    let problem = status.message().to_owned();
                     return Err(crate::error::Error::Member { id: member.id, code: MemberCode::NameTaken, problem });
                 }
-                Err(e) => {
-                    problem = format!("{addr}: {}", describe_status(&e));
+                Err(status) => {
+                    problem = format!("{addr}: {}", describe_status(&status));
                     // In TLS 1.3 a rejected client often sees only a closed connection.
-                    if std::error::Error::source(&e).is_some() && !is_connection_refused(&e) {
+                    if std::error::Error::source(&status).is_some() && !is_connection_refused(&status) {
                         problem.push_str(" (do both sides use TLS for peers, with certificates from the same CA?)");
                     }
                 }

@@ -19,13 +19,13 @@ pub struct AppliedEntry {
 }
 
 pub(crate) fn record_applied(entries: &[Committed]) {
-    let applied = |e: &Committed| AppliedEntry {
-        index: e.index,
-        term: e.term,
-        commands: e.commands.iter().cloned().collect(),
-        conf_state: e.conf_state.clone(),
+    let applied = |entry: &Committed| AppliedEntry {
+        index: entry.index,
+        term: entry.term,
+        commands: entry.commands.iter().cloned().collect(),
+        conf_state: entry.conf_state.clone(),
     };
-    APPLIED.with_borrow_mut(|all| all.extend(entries.iter().map(applied)));
+    APPLIED.with_borrow_mut(|recorded| recorded.extend(entries.iter().map(applied)));
 }
 
 /// The entries applied since the last call.

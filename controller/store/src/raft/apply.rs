@@ -100,7 +100,7 @@ impl Applier {
     /// Applies entries under one lock, then notifies watchers and waiting requests. Returns the last index.
     pub fn apply(&mut self, entries: Vec<Committed>) -> Result<u64, String> {
         let shared = self.shared.clone();
-        let Some(last) = entries.last().map(|e| e.index) else { return Ok(0) };
+        let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(0) };
         #[cfg(simulation)]
         super::applied::record_applied(&entries);
 
@@ -136,14 +136,14 @@ impl Applier {
 
         shared.applied_index.store(last, Ordering::Release);
         shared.applied.send_replace((last, revision));
-        shared.pending.lock().reply(outcomes.into_iter().filter(|o| o.origin == shared.origin));
+        shared.pending.lock().reply(outcomes.into_iter().filter(|outcome| outcome.origin == shared.origin));
         if unswept {
             self.sweep_later();
         }
 
-        let due =
+        let is_due =
             self.entries_since >= shared.sizes.snapshot_entries || self.bytes_since >= SNAPSHOT_BYTES_MIN.max(size / 2);
-        if due || self.failed.lock().is_some() {
+        if is_due || self.failed.lock().is_some() {
             self.take_snapshot();
         }
         Ok(last)
@@ -151,13 +151,15 @@ impl Applier {
 
     /// Must run with the machine locked, so that a new leader's lessor misses no lease.
     fn update_lessor(&self, outcomes: &[Outcome]) {
-        if outcomes.iter().all(|o| o.lease.is_none()) {
+        if outcomes.iter().all(|outcome| outcome.lease.is_none()) {
             return;
         }
 
         let now = self.shared.clock.now_ms();
         let mut lessor = self.shared.lessor.lock();
-        outcomes.iter().filter_map(|o| o.lease).for_each(|event| lessor.on_event(event, now));
+        for event in outcomes.iter().filter_map(|outcome| outcome.lease) {
+            lessor.on_event(event, now);
+        }
         self.shared.lessor_changed.notify_one();
     }
 
@@ -170,12 +172,12 @@ impl Applier {
     }
 
     fn sweep(&mut self) {
-        let (more, compacted) = {
+        let (has_more, compacted) = {
             let mut machine = self.shared.machine.write();
-            let more = machine.kv.sweep(self.shared.sizes.sweep_revisions);
-            (more, machine.kv.compacted())
+            let has_more = machine.kv.sweep(self.shared.sizes.sweep_revisions);
+            (has_more, machine.kv.compacted())
         };
-        if more {
+        if has_more {
             self.sweep_later();
         } else if self.shared.read_machine().kv.swept() {
             self.shared.swept.send_replace(compacted);
@@ -211,15 +213,15 @@ impl Applier {
             let _ = later.send(ApplyTask::Sweep);
         });
 
-        if let Err(e) = thread {
-            tracing::warn!("cannot start a thread for a store snapshot: {e}; will retry later");
+        if let Err(error) = thread {
+            tracing::warn!("cannot start a thread for a store snapshot: {error}; will retry later");
             self.snapshotting.store(false, Ordering::Release);
         }
     }
 
     fn install(&mut self, file: &str) -> Result<(), String> {
         let shared = &self.shared;
-        let (header, pairs) = snapshot::read(&*shared.disk, file).map_err(|e| e.to_string())?;
+        let (header, pairs) = snapshot::read(&*shared.disk, file).map_err(|error| error.to_string())?;
         let index = header.index;
         let revision = header.revision;
 
@@ -234,21 +236,30 @@ impl Applier {
         shared.applied_index.store(index, Ordering::Release);
         shared.applied.send_replace((index, revision));
         shared.input(Input::Applied(index));
-        remove_old_snapshots(shared, index).map_err(|e| e.to_string())
+        remove_old_snapshots(shared, index).map_err(|error| error.to_string())
     }
 }
 
 /// Drops the records of members that have left the Raft configuration.
 fn forget_removed(machine: &mut Machine, now: &ConfState) {
-    let all = |c: &ConfState| -> Vec<MemberId> {
-        [&c.voters, &c.learners, &c.voters_outgoing, &c.learners_next].into_iter().flatten().copied().collect()
+    let member_ids = |conf_state: &ConfState| -> Vec<MemberId> {
+        [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing, &conf_state.learners_next]
+            .into_iter()
+            .flatten()
+            .copied()
+            .collect()
     };
-    let before = all(&machine.conf_state);
-    let now = all(now);
-    let leaves = |id: &MemberId| !now.contains(id) && before.contains(id);
+    let before = member_ids(&machine.conf_state);
+    let now = member_ids(now);
+    let is_leaving = |id: &MemberId| !now.contains(id) && before.contains(id);
 
-    let keys: Vec<_> = machine.members.values().filter(|m| leaves(&m.id)).map(|m| m.key_hash.clone()).collect();
-    machine.members.retain(|id, _| !leaves(id));
+    let keys: Vec<_> = machine
+        .members
+        .values()
+        .filter(|member| is_leaving(&member.id))
+        .map(|member| member.key_hash.clone())
+        .collect();
+    machine.members.retain(|id, _| !is_leaving(id));
     remember_removed(&mut machine.removed_keys, keys.into_iter());
     machine.alarms.retain(|alarm| now.contains(&alarm.member));
 }
@@ -262,7 +273,7 @@ fn remove_old_snapshots(shared: &Shared, index: u64) -> std::io::Result<()> {
 fn take_snapshot(shared: &Shared) -> Result<(), String> {
     let header = snapshot::write(&*shared.disk, &shared.machine, shared.cluster_id, shared.sizes.snapshot_keys)
         .and_then(|header| remove_old_snapshots(shared, header.index).map(|()| header))
-        .map_err(|e| e.to_string())?;
+        .map_err(|error| error.to_string())?;
     shared.input(Input::SnapshotTaken(snapshot::metadata(&header)));
     Ok(())
 }

@@ -265,7 +265,7 @@ impl RaftThread {
         }
 
         if let Input::Persisted(number) = &input {
-            let done: Vec<_> = self.installing.extract_if(.., |(n, _)| *n <= *number).collect();
+            let done: Vec<_> = self.installing.extract_if(.., |(write, _)| *write <= *number).collect();
             for (_, file) in done {
                 self.apply_later(ApplyTask::Install(file));
             }
@@ -316,7 +316,7 @@ impl RaftThread {
 
     /// Extends the lease after a majority has acknowledged a round.
     fn on_lease_acknowledged(&mut self, number: u64) {
-        let Some(at) = self.lease.in_flight.iter().position(|(n, ..)| *n == number) else { return };
+        let Some(at) = self.lease.in_flight.iter().position(|(round, ..)| *round == number) else { return };
         let (_, term, sent_ns) = self.lease.in_flight[at];
         self.lease.in_flight.drain(..=at);
         if self.replica.authority() == ReadAuthority::Quorum(term) {
@@ -394,7 +394,7 @@ impl RaftThread {
 
         if !output.rejected.is_empty() {
             let mut pending = self.shared.pending.lock();
-            for proposal in output.rejected.iter().filter(|p| p.command.origin == self.shared.origin) {
+            for proposal in output.rejected.iter().filter(|proposal| proposal.command.origin == self.shared.origin) {
                 pending.send_again(proposal.command.sequence);
             }
             drop(pending);
@@ -410,10 +410,10 @@ impl RaftThread {
             let mut log = self.log.lock();
             let entries = persist.entries.len();
             let written = log.append(&persist.entries, persist.hard_state.as_ref());
-            let out_of_space = log.is_out_of_space();
+            let is_out_of_space = log.is_out_of_space();
             drop(log);
 
-            if out_of_space && !self.shared.disk_full.load(Ordering::Acquire) {
+            if is_out_of_space && !self.shared.disk_full.load(Ordering::Acquire) {
                 self.shared.set_disk_full(true);
                 self.write_later(DiskTask::PollForSpace);
             }
@@ -425,15 +425,15 @@ impl RaftThread {
                     return Ok(());
                 }
                 // The disk thread retries once space is available.
-                Err(e) if is_full(&e) => {}
-                Err(e) => return Err(write_failed(e)),
+                Err(error) if is_full(&error) => {}
+                Err(error) => return Err(write_failed(error)),
             }
         }
 
         let number = persist.number;
-        let early = bug!("acknowledge_before_write") && persist.snapshot.is_none();
+        let acknowledges_early = bug!("acknowledge_before_write") && persist.snapshot.is_none();
         self.write_later(DiskTask::Persist(Box::new(persist)));
-        if early {
+        if acknowledges_early {
             self.take(Input::Persisted(number));
         }
         Ok(())

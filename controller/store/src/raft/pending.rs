@@ -37,14 +37,14 @@ pub struct PendingProposals {
 const BATCH_DELIVERY_MIN: usize = 4;
 
 impl PendingProposals {
-    /// Adds a command. `sent`: whether it has already been proposed.
-    pub fn add(&mut self, proposal: Arc<Proposal>, reply: ReplySender, now_ms: u64, deadline_ms: u64, sent: bool) {
+    /// Adds a command. `is_sent`: whether it has already been proposed.
+    pub fn add(&mut self, proposal: Arc<Proposal>, reply: ReplySender, now_ms: u64, deadline_ms: u64, is_sent: bool) {
         let sequence = proposal.command.sequence;
-        if !sent {
+        if !is_sent {
             self.unsent.push(sequence);
         }
-        let sent_ms = sent.then_some(now_ms);
-        self.waiting.insert(sequence, PendingEntry { proposal, reply, deadline_ms, sent_ms, ever_sent: sent });
+        let sent_ms = is_sent.then_some(now_ms);
+        self.waiting.insert(sequence, PendingEntry { proposal, reply, deadline_ms, sent_ms, ever_sent: is_sent });
     }
 
     /// Sets the runtime that delivers large batches of outcomes.
@@ -54,7 +54,8 @@ impl PendingProposals {
 
     /// Delivers outcomes to their waiters.
     pub fn reply(&mut self, outcomes: impl Iterator<Item = Outcome>) {
-        let found = outcomes.filter_map(|o| self.waiting.remove(&o.sequence).map(|waiting| (waiting, o.result)));
+        let found = outcomes
+            .filter_map(|outcome| self.waiting.remove(&outcome.sequence).map(|waiting| (waiting, outcome.result)));
         let found: Vec<_> = found.collect();
 
         let deliver = |found: Vec<(PendingEntry, _)>| {
@@ -63,7 +64,9 @@ impl PendingProposals {
             }
         };
         match &self.runtime {
-            Some(runtime) if found.len() >= BATCH_DELIVERY_MIN => drop(runtime.spawn(async move { deliver(found) })),
+            Some(runtime) if found.len() >= BATCH_DELIVERY_MIN => {
+                runtime.spawn(async move { deliver(found) });
+            }
             _ => deliver(found),
         }
     }
@@ -79,7 +82,9 @@ impl PendingProposals {
     /// Schedules all commands for resending after a leader change.
     pub fn send_all_again(&mut self) {
         self.unsent = self.waiting.keys().copied().collect();
-        self.waiting.values_mut().for_each(|w| w.sent_ms = None);
+        for waiting in self.waiting.values_mut() {
+            waiting.sent_ms = None;
+        }
     }
 
     /// Fails expired commands, and schedules those sent more than `attempt_ms` ago for resending.

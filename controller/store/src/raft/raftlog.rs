@@ -26,8 +26,8 @@ pub struct RaftLog {
 /// committed. The commit index itself may not have reached the disk. A member that lost it would campaign in a
 /// configuration two changes old, whose majority need not overlap the current one, allowing two leaders in a term.
 fn commit_implied_by_changes(entries: &VecDeque<Entry>) -> u64 {
-    let changes = entries.iter().rev().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
-    changes.map(|e| e.index).nth(1).unwrap_or(0)
+    let changes = entries.iter().rev().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+    changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
 
 impl RaftLog {
@@ -36,7 +36,7 @@ impl RaftLog {
         hard_state.term = hard_state.term.max(snapshot.term);
         hard_state.commit = hard_state.commit.max(snapshot.index);
         let base = (snapshot.index, snapshot.term);
-        let entries: VecDeque<_> = entries.into_iter().filter(|e| e.index > base.0).collect();
+        let entries: VecDeque<_> = entries.into_iter().filter(|entry| entry.index > base.0).collect();
 
         if !bug!("restart_forgets_agreed_changes") {
             hard_state.commit = hard_state.commit.max(commit_implied_by_changes(&entries));
@@ -47,10 +47,10 @@ impl RaftLog {
 
     pub fn append(&mut self, new: &[Entry]) {
         let Some(first) = new.first() else { return };
-        while self.entries.back().is_some_and(|e| e.index >= first.index) {
+        while self.entries.back().is_some_and(|last| last.index >= first.index) {
             self.bytes -= self.entries.pop_back().as_ref().map_or(0, size);
         }
-        for entry in new.iter().filter(|e| e.index > self.base.0) {
+        for entry in new.iter().filter(|entry| entry.index > self.base.0) {
             self.bytes += size(entry);
             self.entries.push_back(entry.clone());
         }
@@ -64,7 +64,10 @@ impl RaftLog {
     /// The number of membership changes in the log after an index.
     #[cfg(simulation)]
     pub fn changes_after(&self, index: u64) -> usize {
-        self.entries.iter().filter(|e| e.index > index && e.get_entry_type() != EntryType::EntryNormal).count()
+        self.entries
+            .iter()
+            .filter(|entry| entry.index > index && entry.get_entry_type() != EntryType::EntryNormal)
+            .count()
     }
 
     #[cfg(simulation)]
@@ -72,8 +75,8 @@ impl RaftLog {
         &self.hard_state
     }
 
-    pub fn set_hard_state(&mut self, hs: HardState) {
-        self.hard_state = hs;
+    pub fn set_hard_state(&mut self, hard_state: HardState) {
+        self.hard_state = hard_state;
     }
 
     /// Replaces the log with a snapshot from the leader.
@@ -91,7 +94,7 @@ impl RaftLog {
         if snapshot.index < self.snapshot.index {
             return;
         }
-        while self.entries.front().is_some_and(|e| e.index <= keep_from.min(snapshot.index)) {
+        while self.entries.front().is_some_and(|entry| entry.index <= keep_from.min(snapshot.index)) {
             if let Some(gone) = self.entries.pop_front() {
                 self.bytes -= size(&gone);
                 self.base = (gone.index, gone.term);
@@ -103,7 +106,7 @@ impl RaftLog {
     /// Drops applied entries, oldest first, while they exceed `bytes_max`. They remain on disk until a snapshot covers
     /// them, and a member that needs them gets that snapshot.
     pub fn trim(&mut self, applied: u64, bytes_max: usize) {
-        while self.bytes > bytes_max && self.entries.front().is_some_and(|e| e.index < applied) {
+        while self.bytes > bytes_max && self.entries.front().is_some_and(|entry| entry.index < applied) {
             if let Some(gone) = self.entries.pop_front() {
                 self.bytes -= size(&gone);
                 self.base = (gone.index, gone.term);
@@ -114,7 +117,7 @@ impl RaftLog {
     /// The index before the first entry here, and the terms of the entries.
     #[cfg(simulation)]
     pub fn terms(&self) -> (u64, Vec<u64>) {
-        (self.base.0, self.entries.iter().map(|e| e.term).collect())
+        (self.base.0, self.entries.iter().map(|entry| entry.term).collect())
     }
 
     pub fn snapshot_index(&self) -> u64 {
@@ -139,7 +142,7 @@ impl RaftLog {
     }
 
     fn last(&self) -> (u64, u64) {
-        self.entries.back().map_or(self.base, |e| (e.index, e.term))
+        self.entries.back().map_or(self.base, |entry| (entry.index, entry.term))
     }
 }
 
@@ -211,10 +214,11 @@ impl Storage for RaftLog {
     /// The metadata of the newest snapshot on disk; its data is sent separately (see `transport`). A member rejects a
     /// snapshot that does not list it, so a new member needs one taken after it was added.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let lists = |c: &ConfState| c.voters.contains(&to) || c.learners.contains(&to);
+        let lists_recipient =
+            |conf_state: &ConfState| conf_state.voters.contains(&to) || conf_state.learners.contains(&to);
         // A snapshot that ends before the retained entries would leave a gap.
         let joins = self.snapshot.index >= request_index.max(self.base.0);
-        let fits = joins && self.snapshot.conf_state.as_ref().is_some_and(lists);
+        let fits = joins && self.snapshot.conf_state.as_ref().is_some_and(lists_recipient);
         if !fits {
             self.snapshot_wanted.set(true);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));

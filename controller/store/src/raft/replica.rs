@@ -91,11 +91,11 @@ pub enum Commands {
 
 impl Commands {
     pub fn iter(&self) -> impl Iterator<Item = &Command> {
-        let (own, decoded) = match self {
-            Commands::Own(own) => (&own[..], &[][..]),
+        let (proposals, decoded) = match self {
+            Commands::Own(proposals) => (&proposals[..], &[][..]),
             Commands::Decoded(decoded) => (&[][..], &decoded[..]),
         };
-        own.iter().map(|p| &p.command).chain(decoded)
+        proposals.iter().map(|proposal| &proposal.command).chain(decoded)
     }
 }
 
@@ -111,7 +111,7 @@ pub struct Progress {
 
 /// The matching member with the longest log, which can become leader soonest.
 pub fn most_up_to_date(group: &[Progress], fits: impl Fn(&Progress) -> bool) -> Option<MemberId> {
-    group.iter().filter(|m| fits(m)).max_by_key(|m| m.matched).map(|m| m.id)
+    group.iter().filter(|member| fits(member)).max_by_key(|member| member.matched).map(|member| member.id)
 }
 
 /// The basis on which this member may serve linearizable reads locally.
@@ -269,7 +269,7 @@ impl Replica {
     pub fn progress(&self) -> Vec<Progress> {
         let voters = self.voters();
         let seen = |id: &MemberId, matched| Progress { id: *id, matched, votes: voters.contains(id) };
-        self.node.raft.prs().iter().map(|(id, p)| seen(id, p.matched)).collect()
+        self.node.raft.prs().iter().map(|(id, progress)| seen(id, progress.matched)).collect()
     }
 
     /// The in-memory Raft log (see [`RaftLog::terms`]).
@@ -390,8 +390,8 @@ impl Replica {
                     self.node.raft.leader_id = raft::INVALID_ID;
                 }
             }
-            Input::SnapshotSent(id, ok) => {
-                let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            Input::SnapshotSent(id, has_succeeded) => {
+                let status = if has_succeeded { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.node.report_snapshot(id, status);
             }
             Input::SnapshotTaken(metadata) => {
@@ -471,7 +471,9 @@ impl Replica {
 
     fn propose(&mut self, commands: Vec<Arc<Proposal>>, bytes: usize) {
         let mut data = Vec::with_capacity(bytes);
-        commands.iter().for_each(|c| command::push_to_batch(&mut data, &c.encoded));
+        for proposal in &commands {
+            command::push_to_batch(&mut data, &proposal.encoded);
+        }
         if self.node.propose(Vec::new(), data).is_err() {
             self.rejected.extend(commands);
             return;
@@ -533,10 +535,10 @@ impl Replica {
         let mut ready = self.node.ready();
         let number = ready.number();
 
-        if let Some(hs) = ready.hs()
-            && (hs.term, hs.vote) != self.term_and_vote
+        if let Some(hard_state) = ready.hs()
+            && (hard_state.term, hard_state.vote) != self.term_and_vote
         {
-            self.term_and_vote = (hs.term, hs.vote);
+            self.term_and_vote = (hard_state.term, hard_state.vote);
             self.term_and_vote_batch = number;
         }
 
@@ -547,7 +549,7 @@ impl Replica {
         }));
 
         let committed = ready.take_committed_entries();
-        let members_change = committed.iter().any(|e| e.get_entry_type() != EntryType::EntryNormal);
+        let members_change = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         let persist = self.stage_for_disk(&mut ready, members_change);
 
         let mut send_after_write = ready.take_persisted_messages();
@@ -561,8 +563,8 @@ impl Replica {
         }
         output.send.append(&mut send_now);
 
-        let only_commit = persist.entries.is_empty() && persist.snapshot.is_none() && !ready.must_sync();
-        let nothing_to_write = only_commit && !members_change;
+        let is_commit_only = persist.entries.is_empty() && persist.snapshot.is_none() && !ready.must_sync();
+        let nothing_to_write = is_commit_only && !members_change;
         self.node.advance_append_async(ready);
         if let Some(snapshot) = &persist.snapshot {
             self.skip_to(snapshot);
@@ -598,9 +600,9 @@ impl Replica {
         persist.entries = ready.take_entries();
         self.node.mut_store().append(&persist.entries);
 
-        if let Some(hs) = ready.hs() {
-            self.node.mut_store().set_hard_state(hs.clone());
-            persist.hard_state = Some(hs.clone());
+        if let Some(hard_state) = ready.hs() {
+            self.node.mut_store().set_hard_state(hard_state.clone());
+            persist.hard_state = Some(hard_state.clone());
         }
 
         if members_change && !bug!("restart_forgets_agreed_changes") {
@@ -622,8 +624,9 @@ impl Replica {
     }
 
     fn commit(&mut self, entry: Entry) -> Result<Committed, String> {
-        let own = self.take_proposed(&entry);
-        let undecodable = |e: prost::DecodeError| format!("entry {} of the log cannot be decoded: {e}", entry.index);
+        let proposed = self.take_proposed(&entry);
+        let undecodable =
+            |error: prost::DecodeError| format!("entry {} of the log cannot be decoded: {error}", entry.index);
         let mut committed = Committed {
             index: entry.index,
             term: entry.term,
@@ -635,11 +638,11 @@ impl Replica {
         #[cfg_attr(not(simulation), allow(unused_mut, reason = "planted bugs change it"))]
         let mut change = match entry.get_entry_type() {
             EntryType::EntryNormal => {
-                committed.commands = match own {
-                    Some(own) => Commands::Own(own),
+                committed.commands = match proposed {
+                    Some(proposals) => Commands::Own(proposals),
                     None => Commands::Decoded(
                         command::decode_batch(entry.data.clone())
-                            .map_err(|e| format!("entry {} of the log is invalid: {e}", entry.index))?,
+                            .map_err(|error| format!("entry {} of the log is invalid: {error}", entry.index))?,
                     ),
                 };
                 return Ok(committed);

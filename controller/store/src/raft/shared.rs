@@ -123,14 +123,14 @@ impl Shared {
     }
 
     /// Records whether the log's disk is full, and logs changes.
-    pub fn set_disk_full(&self, full: bool) {
-        let was_full = self.disk_full.swap(full, Ordering::AcqRel);
-        if was_full == full {
+    pub fn set_disk_full(&self, is_full: bool) {
+        let was_full = self.disk_full.swap(is_full, Ordering::AcqRel);
+        if was_full == is_full {
             return;
         }
 
         let member = format_args!("{:x}", self.id);
-        match full {
+        match is_full {
             true => tracing::error!(
                 member,
                 "the disk of the store's log is full: new values are rejected while this member leads, and other writes continue while the log has space. Free disk space; no other action is needed"

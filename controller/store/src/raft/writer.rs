@@ -103,12 +103,14 @@ impl DiskWriter {
 
         while let Some(step) = self.remaining.front() {
             match self.execute(step, &mut log) {
-                Ok(()) => drop(self.remaining.pop_front()),
-                Err(e) if is_full(&e) => {
+                Ok(()) => {
+                    self.remaining.pop_front();
+                }
+                Err(error) if is_full(&error) => {
                     self.shared.set_disk_full(true);
                     return Ok(());
                 }
-                Err(e) => return Err(write_failed(e)),
+                Err(error) => return Err(write_failed(error)),
             }
         }
 
@@ -164,8 +166,8 @@ impl DiskWriter {
 }
 
 /// The failure reason of a replica that stops after a write error.
-pub fn write_failed(e: std::io::Error) -> String {
+pub fn write_failed(error: std::io::Error) -> String {
     format!(
-        "writing the log failed: {e}. The on-disk state is uncertain, so writes have stopped; check the disk and restart this server"
+        "writing the log failed: {error}. The on-disk state is uncertain, so writes have stopped; check the disk and restart this server"
     )
 }

@@ -52,15 +52,15 @@ impl Store {
     }
 
     /// Queries or renews a lease on the leader, which tracks expiry.
-    async fn lease_times(&self, id: LeaseId, renew: bool) -> Result<LeaseTime, Error> {
+    async fn lease_times(&self, id: LeaseId, should_renew: bool) -> Result<LeaseTime, Error> {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = self.leadership();
         loop {
             let current = leadership.borrow_and_update().clone();
             let response = match current.leader {
                 None => Err(Error::NoLeader),
-                Some(leader) if leader == self.id() => self.lead_leases(&[id], renew).await,
-                Some(leader) => self.forward_leases(leader, id, renew).await,
+                Some(leader) if leader == self.id() => self.lead_leases(&[id], should_renew).await,
+                Some(leader) => self.forward_leases(leader, id, should_renew).await,
             };
 
             match response {
@@ -76,26 +76,32 @@ impl Store {
         &self,
         leader: MemberId,
         id: LeaseId,
-        renew: bool,
+        should_renew: bool,
     ) -> Result<Vec<Option<LeaseTime>>, Error> {
         let channel = self.transport().channel_to(leader).ok_or(Error::NoLeader)?;
-        let response = transport::client(channel).leases(pb::LeasesRequest { ids: vec![id], renew }).await;
+        let response =
+            transport::client(channel).leases(pb::LeasesRequest { ids: vec![id], renew: should_renew }).await;
         let response = response.map_err(|_| Error::NoLeader)?.into_inner();
         if response.refused {
             return Err(Error::NotLeader);
         }
 
-        let time =
-            |t: pb::LeaseTime| (t.left_ms >= 0).then_some(LeaseTime { left_ms: t.left_ms, granted_s: t.granted_s });
+        let time = |time: pb::LeaseTime| {
+            (time.left_ms >= 0).then_some(LeaseTime { left_ms: time.left_ms, granted_s: time.granted_s })
+        };
         Ok(response.times.into_iter().map(time).collect())
     }
 
     /// The leader's side. It confirms its leadership before responding, because a new leader restarts every TTL when it
     /// takes over, and could expire the lease earlier than the caller expects.
-    pub(crate) async fn lead_leases(&self, ids: &[LeaseId], renew: bool) -> Result<Vec<Option<LeaseTime>>, Error> {
+    pub(crate) async fn lead_leases(
+        &self,
+        ids: &[LeaseId],
+        should_renew: bool,
+    ) -> Result<Vec<Option<LeaseTime>>, Error> {
         let shared = self.shared();
         let term = self.term();
-        let times = shared.lease_times(term, ids, renew).ok_or(Error::NotLeader)?;
+        let times = shared.lease_times(term, ids, should_renew).ok_or(Error::NotLeader)?;
         self.barrier().await?;
         if shared.tracks_leases_in(term) { Ok(times) } else { Err(Error::NotLeader) }
     }
@@ -103,13 +109,13 @@ impl Store {
 
 impl Shared {
     /// Remaining TTLs, after renewing if requested; `None` if this member does not track leases for that term.
-    pub fn lease_times(&self, term: Term, ids: &[LeaseId], renew: bool) -> Option<Vec<Option<LeaseTime>>> {
+    pub fn lease_times(&self, term: Term, ids: &[LeaseId], should_renew: bool) -> Option<Vec<Option<LeaseTime>>> {
         let mut lessor = self.lessor.lock();
         if lessor.term() != Some(term) {
             return None;
         }
         let now = self.clock.now_ms();
-        Some(ids.iter().map(|id| if renew { lessor.renew(*id, now) } else { lessor.left(*id, now) }).collect())
+        Some(ids.iter().map(|id| if should_renew { lessor.renew(*id, now) } else { lessor.left(*id, now) }).collect())
     }
 
     /// Whether this member leads and tracks leases in that term.

@@ -77,13 +77,15 @@ fn key_of<T>(request: &Request<T>) -> Option<PeerKey> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Box<Message>, Status> {
-    Message::decode(bytes).map(Box::new).map_err(|e| Status::invalid_argument(format!("not a Raft message: {e}")))
+    Message::decode(bytes)
+        .map(Box::new)
+        .map_err(|error| Status::invalid_argument(format!("not a Raft message: {error}")))
 }
 
 type ReplySender = mpsc::Sender<Result<pb::SnapshotAnswer, Status>>;
 
-async fn reply(replies: &ReplySender, have: u64, done: bool) -> Result<(), Status> {
-    match tokio::time::timeout(IDLE_TIMEOUT, replies.send(Ok(pb::SnapshotAnswer { have, done }))).await {
+async fn reply(replies: &ReplySender, have: u64, is_done: bool) -> Result<(), Status> {
+    match tokio::time::timeout(IDLE_TIMEOUT, replies.send(Ok(pb::SnapshotAnswer { have, done: is_done }))).await {
         Ok(Ok(())) => Ok(()),
         _ => Err(Status::cancelled("the sender has disconnected")),
     }
@@ -101,8 +103,9 @@ async fn decide<T: Send + 'static>(
     work: impl FnOnce(&Shared) -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, Status> {
     let shared = shared.clone();
-    let result =
-        tokio::task::spawn_blocking(move || work(&shared)).await.map_err(|e| Status::internal(e.to_string()))?;
+    let result = tokio::task::spawn_blocking(move || work(&shared))
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?;
     result.map_err(|error| match error {
         ReceiveError::Cluster | ReceiveError::Older => Status::failed_precondition(error.to_string()),
         ReceiveError::Superseded => Status::aborted(error.to_string()),
@@ -121,7 +124,7 @@ impl PeerService {
         let first_chunk = next(&mut stream).await?;
         let offer = first_chunk.offer.ok_or_else(|| Status::invalid_argument("a snapshot without an offer"))?;
         let offer = SnapshotOffer::from_pb(&offer)
-            .map_err(|e| Status::invalid_argument(format!("not an offer of a snapshot: {e}")))?;
+            .map_err(|error| Status::invalid_argument(format!("not an offer of a snapshot: {error}")))?;
 
         self.check_acts_as(key, offer.message.from)?;
         self.check_recipient(&offer.message)?;
@@ -174,15 +177,15 @@ async fn receive_chunks(
     while have < identity.size {
         let data = next(stream).await?.data;
         shared.counters.snapshot_received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        have = decide(shared, move |s| s.incoming.lock().take(&*s.disk, ticket, &data)).await?;
+        have = decide(shared, move |shared| shared.incoming.lock().take(&*shared.disk, ticket, &data)).await?;
         reply(replies, have, false).await?;
     }
     let identity = *identity;
 
-    let mut finish = std::pin::pin!(decide(shared, move |s| {
+    let mut finish = std::pin::pin!(decide(shared, move |shared| {
         // Not under the lock: this may take seconds.
-        let checked = check_part(&*s.disk, &identity, s.cluster_id);
-        s.incoming.lock().finish(&*s.disk, ticket, checked)
+        let checked = check_part(&*shared.disk, &identity, shared.cluster_id);
+        shared.incoming.lock().finish(&*shared.disk, ticket, checked)
     }));
     loop {
         match tokio::time::timeout(VERIFY_KEEPALIVE_INTERVAL, &mut finish).await {
@@ -256,14 +259,18 @@ impl Peer for PeerService {
     }
 
     async fn forward(&self, request: Request<pb::Forwarded>) -> Result<Response<pb::ForwardAnswer>, Status> {
-        let accepted = self.store.leadership().borrow().is_leader();
+        let is_accepted = self.store.leadership().borrow().is_leader();
         let key = key_of(&request);
 
-        if accepted {
+        if is_accepted {
             self.check_member(key.as_ref())?;
-            let proposals: Result<Vec<_>, _> =
-                request.into_inner().commands.into_iter().map(|c| Proposal::decode(c).map(Arc::new)).collect();
-            let proposals = proposals.map_err(|e| Status::invalid_argument(e.to_string()))?;
+            let proposals: Result<Vec<_>, _> = request
+                .into_inner()
+                .commands
+                .into_iter()
+                .map(|command| Proposal::decode(command).map(Arc::new))
+                .collect();
+            let proposals = proposals.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
             // A member may announce only its own name and addresses.
             for proposal in &proposals {
@@ -275,7 +282,7 @@ impl Peer for PeerService {
 
             self.shared().input(Input::Propose(proposals));
         }
-        Ok(Response::new(pb::ForwardAnswer { accepted }))
+        Ok(Response::new(pb::ForwardAnswer { accepted: is_accepted }))
     }
 
     async fn leases(&self, request: Request<pb::LeasesRequest>) -> Result<Response<pb::LeasesAnswer>, Status> {
@@ -284,8 +291,9 @@ impl Peer for PeerService {
         let reply = match self.store.lead_leases(&request.ids, request.renew).await {
             Ok(times) => {
                 let gone = LeaseTime { left_ms: -1, granted_s: 0 };
-                let times = times.into_iter().map(|t| t.unwrap_or(gone));
-                let times = times.map(|t| pb::LeaseTime { left_ms: t.left_ms, granted_s: t.granted_s }).collect();
+                let times = times.into_iter().map(|time| time.unwrap_or(gone));
+                let times =
+                    times.map(|time| pb::LeaseTime { left_ms: time.left_ms, granted_s: time.granted_s }).collect();
                 pb::LeasesAnswer { refused: false, times }
             }
             Err(_) => pb::LeasesAnswer { refused: true, times: Vec::new() },
@@ -299,9 +307,9 @@ impl Peer for PeerService {
 
         match &request.change {
             Some(pb::change_request::Change::Update(member)) => {
-                let known = self.shared().read_machine().members.contains_key(&member.id);
+                let is_known = self.shared().read_machine().members.contains_key(&member.id);
                 // A removed member must learn of its removal, whatever its key.
-                if known {
+                if is_known {
                     self.check_acts_as(key.as_ref(), member.id)?;
                     check_announced_key(key.as_ref(), &member.key_hash)?;
                     if key.is_some()
@@ -333,7 +341,7 @@ impl Peer for PeerService {
 
         let leadership = self.store.leadership().borrow().clone();
         if !leadership.is_leader() {
-            let leader = self.store.members().into_iter().find(|m| Some(m.id) == leadership.leader);
+            let leader = self.store.members().into_iter().find(|member| Some(member.id) == leadership.leader);
             let leader = leader.ok_or_else(|| Status::unavailable("the store has no leader at the moment"))?;
             return Ok(Response::new(pb::JoinAnswer { leader_addr: leader.peer_addr, ..Default::default() }));
         }
@@ -341,7 +349,7 @@ impl Peer for PeerService {
         let mut member = crate::command::member_from_pb(record);
         // If its address was added before it started, it takes that member's id.
         let unstarted = self.store.unstarted_member(&member.peer_addr);
-        let mut member_id = unstarted.as_ref().map_or(0, |m| m.id);
+        let mut member_id = unstarted.as_ref().map_or(0, |member| member.id);
         if let Some(unstarted) = unstarted {
             member.id = unstarted.id;
             member.learner = unstarted.learner;
@@ -357,8 +365,8 @@ impl Peer for PeerService {
             self.store.remove_abandoned(&member).await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
 
-        self.store.add_member(member).await.map_err(|e| match e {
-            crate::error::Error::Member { .. } => Status::failed_precondition(e.to_string()),
+        self.store.add_member(member).await.map_err(|error| match error {
+            crate::error::Error::Member { .. } => Status::failed_precondition(error.to_string()),
             other => Status::unavailable(other.to_string()),
         })?;
 

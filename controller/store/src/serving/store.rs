@@ -84,13 +84,13 @@ impl Store {
     /// Stops this member. A leader first transfers leadership if it can, to avoid an election timeout.
     pub async fn stop(&self) {
         let progress = self.progress().await;
-        let leads = self.leadership().borrow().is_leader();
-        let transferee = most_up_to_date(&progress, |m| m.votes && m.id != self.id());
+        let is_leader = self.leadership().borrow().is_leader();
+        let transferee = most_up_to_date(&progress, |member| member.votes && member.id != self.id());
 
-        if let (true, Some(transferee)) = (leads, transferee) {
+        if let (true, Some(transferee)) = (is_leader, transferee) {
             self.shared().input(Input::TransferTo(transferee));
             let mut leadership = self.leadership();
-            let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|l| !l.is_leader())).await;
+            let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|state| !state.is_leader())).await;
         }
 
         self.inner.stop_token.cancel();
@@ -268,10 +268,10 @@ impl Store {
         self.submit(fence, CommandKind::Txn(txn)).await
     }
 
-    /// Drops history before `revision`. With `physical`, waits until its memory is free again.
-    pub async fn compact(&self, revision: Revision, physical: bool) -> Result<(), Error> {
+    /// Drops history before `revision`. With `is_physical`, waits until its memory is free again.
+    pub async fn compact(&self, revision: Revision, is_physical: bool) -> Result<(), Error> {
         self.submit(0, CommandKind::Compact(revision)).await?;
-        if physical {
+        if is_physical {
             let mut swept = self.shared().swept.subscribe();
             let _ = tokio::time::timeout(REQUEST_TIMEOUT, swept.wait_for(|at| *at >= revision)).await;
         }
@@ -279,8 +279,8 @@ impl Store {
     }
 
     /// Raises or clears an alarm.
-    pub async fn alarm(&self, alarm: Alarm, raise: bool) -> Result<(), Error> {
-        self.submit(0, CommandKind::Alarm { alarm, raise }).await.map(|_| ())
+    pub async fn alarm(&self, alarm: Alarm, should_raise: bool) -> Result<(), Error> {
+        self.submit(0, CommandKind::Alarm { alarm, raise: should_raise }).await.map(|_| ())
     }
 
     pub fn alarms(&self) -> Vec<Alarm> {
@@ -313,7 +313,9 @@ impl Store {
             let mut after: Option<Bytes> = None;
             loop {
                 let (pairs, last) = shared.read_machine().kv.chunk_after(after.as_ref(), KEYS_PER_SCAN, at);
-                pairs.iter().for_each(|pair| hasher.feed(pair));
+                for pair in pairs.iter() {
+                    hasher.feed(pair);
+                }
                 match last {
                     Some(key) => after = Some(key),
                     None => break hasher.finish(),
@@ -323,7 +325,7 @@ impl Store {
         let digest = digest.await;
 
         self.shared().machine.write().kv.unpin();
-        digest.map(|digest| (digest, compacted, at)).map_err(|e| Error::Failed(e.to_string()))
+        digest.map(|digest| (digest, compacted, at)).map_err(|error| Error::Failed(error.to_string()))
     }
 
     /// Returns a snapshot of the current state as `(remaining bytes, chunk)`. It needs no disk space, and is encoded on
@@ -334,7 +336,7 @@ impl Store {
             let (header, records) = snapshot::capture(&shared.machine, shared.cluster_id);
             crate::offline::chunks(header, records)
         });
-        export.await.map_err(|e| Error::Failed(e.to_string()))
+        export.await.map_err(|error| Error::Failed(error.to_string()))
     }
 
     /// Waits until this member has applied `revision`.
@@ -436,7 +438,8 @@ impl Store {
         let members = self.members();
         let Some(addr) = self.transport().address_of(id) else { return };
         // Staggered to avoid split votes. If the first lacks entries, the next campaigns soon after.
-        let slot = members.iter().filter(|m| m.id != id && !m.learner && m.id < self.id()).count() as u64;
+        let slot =
+            members.iter().filter(|member| member.id != id && !member.learner && member.id < self.id()).count() as u64;
         let shared = self.shared().clone();
 
         tokio::spawn(async move {
@@ -558,8 +561,8 @@ async fn serve_read_index(
 ) -> TaskResult {
     while let Some(first) = queue.recv().await {
         let mut waiting = vec![first];
-        while let Ok(more) = queue.try_recv() {
-            waiting.push(more);
+        while let Ok(next) = queue.try_recv() {
+            waiting.push(next);
         }
 
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
@@ -586,7 +589,8 @@ async fn serve_read_index(
                 Some(index) => break Ok(index),
                 None if tokio::time::Instant::now() >= deadline => break Err(Error::NoLeader),
                 None if leadership.borrow().leader.is_none() => {
-                    let _ = tokio::time::timeout(READ_ATTEMPT, leadership.wait_for(|l| l.leader.is_some())).await;
+                    let _ =
+                        tokio::time::timeout(READ_ATTEMPT, leadership.wait_for(|state| state.leader.is_some())).await;
                 }
                 None => {}
             }

@@ -39,7 +39,7 @@ pub fn file_name(index: u64) -> String {
 
 /// The newest snapshot in the directory.
 pub fn newest(disk: &dyn Disk) -> io::Result<Option<String>> {
-    Ok(disk.list()?.into_iter().filter(|n| n.starts_with(PREFIX)).max())
+    Ok(disk.list()?.into_iter().filter(|name| name.starts_with(PREFIX)).max())
 }
 
 /// The index in a snapshot's name.
@@ -68,7 +68,7 @@ pub fn write(
             write_pinned(disk, machine, &header, UNFINISHED, keys).and_then(|()| disk.rename(UNFINISHED, &name))
         }
         Ok(true) => Ok(()),
-        Err(e) => Err(e),
+        Err(error) => Err(error),
     };
 
     machine.write().kv.unpin();
@@ -134,7 +134,7 @@ fn records(machine: &RwLock<Machine>, revision: Revision, keys: usize) -> impl I
         next = last.map(Some);
 
         let record =
-            |chunk: &[_]| pb::SnapshotPairs { pairs: chunk.iter().map(stored).collect(), ..Default::default() };
+            |chunk: &[_]| pb::SnapshotPairs { pairs: chunk.iter().map(to_stored_pair).collect(), ..Default::default() };
         let end = next.is_none().then(|| pb::SnapshotPairs { pairs: Vec::new(), total, last: true });
         Some(pairs.chunk_by(fits_in_record()).map(record).chain(end).collect::<Vec<_>>())
     };
@@ -155,7 +155,7 @@ fn fits_in_record() -> impl FnMut(&Arc<KeyValue>, &Arc<KeyValue>) -> bool {
     }
 }
 
-fn stored(kv: &Arc<KeyValue>) -> pb::StoredPair {
+fn to_stored_pair(kv: &Arc<KeyValue>) -> pb::StoredPair {
     pb::StoredPair {
         key: kv.key.clone(),
         value: kv.value.clone(),
@@ -175,7 +175,7 @@ pub fn read(disk: &dyn Disk, file: &str) -> Result<(pb::SnapshotHeader, Vec<KeyV
 /// Parses a snapshot's header and pairs, which share `data`. Bytes after the last record are ignored.
 pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String> {
     let ReadResult::Record(payload, mut at) = record::next(data, 0) else { return Err("no header at byte 0".into()) };
-    let header = pb::SnapshotHeader::decode(payload).map_err(|e| e.to_string())?;
+    let header = pb::SnapshotHeader::decode(payload).map_err(|error| error.to_string())?;
     if header.format > crate::command::COMMAND_FORMAT {
         return Err(format!("its format {} is newer than this version of Skiff", header.format));
     }
@@ -187,14 +187,14 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
         };
         at = after;
 
-        let chunk = pb::SnapshotPairs::decode(data.slice_ref(payload)).map_err(|e| e.to_string())?;
-        pairs.extend(chunk.pairs.into_iter().map(|p| KeyValue {
-            key: p.key,
-            value: p.value,
-            create_revision: p.create_revision,
-            mod_revision: p.mod_revision as Revision,
-            version: p.version,
-            lease: p.lease,
+        let chunk = pb::SnapshotPairs::decode(data.slice_ref(payload)).map_err(|error| error.to_string())?;
+        pairs.extend(chunk.pairs.into_iter().map(|pair| KeyValue {
+            key: pair.key,
+            value: pair.value,
+            create_revision: pair.create_revision,
+            mod_revision: pair.mod_revision as Revision,
+            version: pair.version,
+            lease: pair.lease,
         }));
 
         if chunk.last {

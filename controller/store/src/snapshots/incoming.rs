@@ -140,7 +140,7 @@ impl SnapshotReceiver {
         if offer.cluster_id != cluster_id {
             return Err(ReceiveError::Cluster);
         }
-        if self.current.as_ref().is_some_and(|c| c.term > term) {
+        if self.current.as_ref().is_some_and(|current| current.term > term) {
             return Err(ReceiveError::Older);
         }
 
@@ -152,8 +152,8 @@ impl SnapshotReceiver {
 
         // A complete file newer than the state may be waiting for Raft, so it is retained.
         for name in &names {
-            let is_applied = SnapshotId::parse(name, COMPLETE).is_some_and(|w| w.index <= applied);
-            let is_other_part = SnapshotId::parse(name, PART).is_some_and(|p| p != offered_id);
+            let is_applied = SnapshotId::parse(name, COMPLETE).is_some_and(|complete| complete.index <= applied);
+            let is_other_part = SnapshotId::parse(name, PART).is_some_and(|part| part != offered_id);
             if is_other_part && bug!("part_of_another_snapshot_continued") && disk.size(name)? <= offered_id.size {
                 disk.rename(name, &offered_id.part())?;
                 self.trusted = Some(offered_id);
@@ -198,7 +198,7 @@ impl SnapshotReceiver {
     }
 
     fn transfer(&mut self, ticket: u64) -> Result<&mut Transfer, ReceiveError> {
-        self.current.as_mut().filter(|c| c.ticket == ticket).ok_or(ReceiveError::Superseded)
+        self.current.as_mut().filter(|current| current.ticket == ticket).ok_or(ReceiveError::Superseded)
     }
 
     /// Appends a chunk and returns the total received.
@@ -219,18 +219,18 @@ impl SnapshotReceiver {
         }
         current.have = have;
 
-        if let Err(e) = written {
+        if let Err(error) = written {
             // It is unknown how much was written.
             self.trusted = None;
             self.current = None;
-            return Err(e.into());
+            return Err(error.into());
         }
         Ok(have)
     }
 
     /// Ends a transfer after a disconnect, retaining the partial file.
     pub fn leave(&mut self, ticket: u64) {
-        self.current.take_if(|c| c.ticket == ticket);
+        self.current.take_if(|current| current.ticket == ticket);
     }
 
     /// Deletes the partial file, so the next transfer starts from zero.
@@ -261,9 +261,9 @@ impl SnapshotReceiver {
 
     /// Deletes received snapshots up to `index`, which this member has passed.
     pub fn forget_until(&mut self, disk: &dyn Disk, index: u64) -> io::Result<()> {
-        self.current.take_if(|c| c.identity.index <= index);
+        self.current.take_if(|current| current.identity.index <= index);
         for name in disk.list()? {
-            if received(&name).is_some_and(|r| r.index <= index) {
+            if parse_received(&name).is_some_and(|snapshot| snapshot.index <= index) {
                 disk.remove(&name)?;
             }
         }
@@ -271,18 +271,19 @@ impl SnapshotReceiver {
     }
 }
 
-fn received(name: &str) -> Option<SnapshotId> {
+fn parse_received(name: &str) -> Option<SnapshotId> {
     SnapshotId::parse(name, PART).or_else(|| SnapshotId::parse(name, COMPLETE))
 }
 
 /// At startup, deletes received snapshots that were never installed, except the newest if it is after `newest`, which
 /// remains as a partial file.
 pub fn sweep(disk: &dyn Disk, newest: Option<u64>) -> io::Result<()> {
-    let mut all: Vec<_> = disk.list()?.into_iter().filter_map(|name| Some((received(&name)?, name))).collect();
-    all.sort();
-    let kept = all.pop_if(|(last, _)| newest.is_none_or(|newest| last.index > newest));
+    let mut snapshots: Vec<_> =
+        disk.list()?.into_iter().filter_map(|name| Some((parse_received(&name)?, name))).collect();
+    snapshots.sort();
+    let kept = snapshots.pop_if(|(last, _)| newest.is_none_or(|newest| last.index > newest));
 
-    for (_, name) in all {
+    for (_, name) in snapshots {
         disk.remove(&name)?;
     }
     match kept {
@@ -303,7 +304,7 @@ pub fn sweep_unfinished(disk: &dyn Disk) -> io::Result<()> {
 
 /// Renames the received snapshot of this index and term to its final name.
 pub fn install_received(disk: &dyn Disk, index: u64, term: u64) -> io::Result<()> {
-    let fits = |name: &String| SnapshotId::parse(name, COMPLETE).is_some_and(|w| (w.index, w.term) == (index, term));
+    let fits = |name: &String| SnapshotId::parse(name, COMPLETE).is_some_and(|id| (id.index, id.term) == (index, term));
     let found = disk.list()?.into_iter().find(fits);
     let missing = || {
         let text =
@@ -333,7 +334,7 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
         at += record.len() as u64;
         if header.is_none() {
             let decoded = pb::SnapshotHeader::decode(record.get(record::HEADER..).unwrap_or_default());
-            header = Some(decoded.map_err(|e| mismatch(e.to_string()))?);
+            header = Some(decoded.map_err(|error| mismatch(error.to_string()))?);
         }
         std::mem::swap(&mut last, &mut record);
     }
@@ -346,11 +347,14 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
         return Err(ReceiveError::Cluster);
     }
 
-    let end = pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
+    let is_end =
+        pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
     let found = SnapshotId { index: header.index, term: header.term, size: at, sum: sum.finalize() };
-    match found == *identity && end {
+    match found == *identity && is_end {
         true => Ok(()),
-        false => Err(mismatch(format!("found {found:?} (final record present: {end}), but {identity:?} was offered"))),
+        false => {
+            Err(mismatch(format!("found {found:?} (final record present: {is_end}), but {identity:?} was offered")))
+        }
     }
 }
 

@@ -82,8 +82,8 @@ pub fn remove_outdated(disk: &dyn Disk, sending: &SnapshotSender) -> io::Result<
     let held = sending.held();
     let newest = snapshot::newest(disk)?;
     for name in disk.list()? {
-        let removable = !held.contains_key(&name) || bug!("snapshot_removed_while_it_is_sent");
-        if name.starts_with(snapshot::PREFIX) && Some(&name) != newest.as_ref() && removable {
+        let is_removable = !held.contains_key(&name) || bug!("snapshot_removed_while_it_is_sent");
+        if name.starts_with(snapshot::PREFIX) && Some(&name) != newest.as_ref() && is_removable {
             disk.remove(&name)?;
         }
     }

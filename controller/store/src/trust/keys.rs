@@ -38,12 +38,12 @@ pub struct KeyBindings<'a> {
 
 impl KeyBindings<'_> {
     fn owner(&self, key: &str) -> Option<&Member> {
-        self.members.values().find(|m| m.key_hash == key)
+        self.members.values().find(|member| member.key_hash == key)
     }
 
     /// Rejects the key of a removed member.
     fn check_not_removed(&self, key: &str) -> Result<(), String> {
-        match self.removed.iter().any(|k| k == key) && self.owner(key).is_none() {
+        match self.removed.iter().any(|removed| removed == key) && self.owner(key).is_none() {
             true => Err(REMOVED.into()),
             false => Ok(()),
         }
@@ -52,7 +52,7 @@ impl KeyBindings<'_> {
     /// Checks that the holder of `key` may act as member `id`.
     pub fn authorize_as(&self, key: &str, id: MemberId) -> Result<(), String> {
         self.check_not_removed(key)?;
-        match (self.members.get(&id).filter(|m| !m.key_hash.is_empty()), self.owner(key)) {
+        match (self.members.get(&id).filter(|member| !member.key_hash.is_empty()), self.owner(key)) {
             (Some(member), _) if member.key_hash == key => Ok(()),
             (Some(_), _) => Err(format!("member {id:x} is bound to a different key than the certificate's")),
             (None, Some(owner)) => Err(format!(
@@ -66,7 +66,7 @@ impl KeyBindings<'_> {
     /// Checks that the holder of `key` is a member. An unknown key is accepted while any member has no recorded key.
     pub fn authorize_member(&self, key: &str) -> Result<(), String> {
         self.check_not_removed(key)?;
-        match self.owner(key).is_some() || self.members.values().any(|m| m.key_hash.is_empty()) {
+        match self.owner(key).is_some() || self.members.values().any(|member| member.key_hash.is_empty()) {
             true => Ok(()),
             false => Err("the certificate's key belongs to no member of the group".into()),
         }

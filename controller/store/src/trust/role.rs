@@ -49,5 +49,9 @@ impl Interceptor for MembersOnly {
 fn has_dns_name(der: &[u8], name: &str) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
-    names.value.general_names.iter().any(|n| matches!(n, GeneralName::DNSName(dns) if dns.eq_ignore_ascii_case(name)))
+    names
+        .value
+        .general_names
+        .iter()
+        .any(|entry| matches!(entry, GeneralName::DNSName(dns) if dns.eq_ignore_ascii_case(name)))
 }

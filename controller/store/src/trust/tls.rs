@@ -141,8 +141,8 @@ impl PeerTls {
                 };
                 let (tcp, from) = match next {
                     Ok(next) => next,
-                    Err(e) => {
-                        tracing::warn!("cannot accept a peer connection, retrying: {e}");
+                    Err(error) => {
+                        tracing::warn!("cannot accept a peer connection, retrying: {error}");
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
@@ -155,8 +155,8 @@ impl PeerTls {
                     let _ = tcp.set_nodelay(true);
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
                         Ok(Ok(stream)) => drop(accepted.send(Ok(stream)).await),
-                        Ok(Err(e)) => {
-                            tracing::info!("rejected a peer connection from {from}: tls accept error: {e}")
+                        Ok(Err(error)) => {
+                            tracing::info!("rejected a peer connection from {from}: tls accept error: {error}")
                         }
                         Err(_) => tracing::info!("closed a peer connection from {from}: its TLS handshake timed out"),
                     }

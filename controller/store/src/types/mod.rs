@@ -53,7 +53,7 @@ impl KeyRange {
         if start.is_empty() {
             return KeyRange { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
         }
-        let end = match start.iter().rposition(|b| *b != 0xff) {
+        let end = match start.iter().rposition(|byte| *byte != 0xff) {
             Some(last) => {
                 let mut end = start[..=last].to_vec();
                 end[last] += 1;

@@ -43,13 +43,13 @@ pub fn header(header: &ResponseHeader) -> Vec<u8> {
 }
 
 /// Encodes the id field of a response, and the fragment flag if more follow. Uses `space` to avoid allocating.
-pub fn watch_id(id: i64, more: bool, space: &mut [u8; 16]) -> &[u8] {
+pub fn watch_id(id: i64, is_fragment: bool, space: &mut [u8; 16]) -> &[u8] {
     let mut rest = &mut space[..];
     if id != 0 {
         encode_key(WATCH_ID, WireType::Varint, &mut rest);
         encode_varint(id as u64, &mut rest);
     }
-    if more {
+    if is_fragment {
         encode_key(FRAGMENT, WireType::Varint, &mut rest);
         encode_varint(1, &mut rest);
     }
@@ -77,7 +77,7 @@ pub struct Events<'n> {
 
 impl<'n> Events<'n> {
     pub fn new(batches: &'n [Arc<PublishedEvents>]) -> Self {
-        let first = batches.first().and_then(|p| p.events.first()).map_or(0, |e| e.kv.mod_revision);
+        let first = batches.first().and_then(|batch| batch.events.first()).map_or(0, |event| event.kv.mod_revision);
         Events { batches, first, cache: Vec::new() }
     }
 
@@ -95,24 +95,28 @@ impl<'n> Events<'n> {
     }
 
     fn make(&self, filter: EventFilter) -> Bytes {
-        let unfiltered = filter.puts && filter.deletes && filter.from == 0;
+        let is_unfiltered = filter.puts && filter.deletes && filter.from == 0;
         let encode = |published: &PublishedEvents| {
             let mut bytes = BytesMut::new();
-            let wanted = published.events.iter().filter(|e| filter.wants(e));
-            wanted.for_each(|e| push(e, filter.prev_kv, &mut bytes));
+            let wanted = published.events.iter().filter(|event| filter.wants(event));
+            for event in wanted {
+                push(event, filter.prev_kv, &mut bytes);
+            }
             bytes.freeze()
         };
 
-        let mut parts = self.batches.iter().map(|published| match unfiltered {
+        let mut parts = self.batches.iter().map(|published| match is_unfiltered {
             // Shared with other streams that watch the same range.
             true => published.encoded[usize::from(filter.prev_kv)].get_or_init(|| encode(published)).clone(),
             false => encode(published),
         });
         match (parts.next(), parts.len()) {
-            (Some(only), 0) => only,
+            (Some(part), 0) => part,
             (first, _) => {
                 let mut bytes = BytesMut::new();
-                first.into_iter().chain(parts).for_each(|part| bytes.extend_from_slice(&part));
+                for part in first.into_iter().chain(parts) {
+                    bytes.extend_from_slice(&part);
+                }
                 bytes.freeze()
             }
         }
@@ -123,7 +127,7 @@ impl<'n> Events<'n> {
         let mut parts = Vec::new();
         let mut part = BytesMut::new();
         let mut event = BytesMut::new();
-        for wanted in self.batches.iter().flat_map(|p| &p.events).filter(|e| filter.wants(e)) {
+        for wanted in self.batches.iter().flat_map(|batch| &batch.events).filter(|event| filter.wants(event)) {
             push(wanted, filter.prev_kv, &mut event);
             if !part.is_empty() && part.len() + event.len() > bytes_max {
                 parts.push(part.split().freeze());

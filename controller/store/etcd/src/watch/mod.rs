@@ -46,7 +46,7 @@ pub fn serve(
     request: http::Request<Incoming>,
     request_bytes_max: usize,
 ) -> http::Response<tonic::body::Body> {
-    let needs_leader = request.headers().get("hasleader").is_some_and(|v| v == "true");
+    let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
     if needs_leader && api.store.leadership().borrow().leader.is_none() {
         return error::no_leader().into_http();
     }
@@ -215,17 +215,17 @@ impl Session {
 
         let revision = self.api.store.revision();
         let from = match create.start_revision {
-            r if r > 0 => r as Revision,
+            revision if revision > 0 => revision as Revision,
             _ => revision + 1,
         };
         let header = self.api.header_at(revision);
         self.send(&pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() });
 
         use pb::watch_create_request::FilterType;
-        let without = |t: FilterType| create.filters.contains(&(t as i32));
+        let filters_out = |filter: FilterType| create.filters.contains(&(filter as i32));
         let filter = EventFilter {
-            puts: !without(FilterType::Noput),
-            deletes: !without(FilterType::Nodelete),
+            puts: !filters_out(FilterType::Noput),
+            deletes: !filters_out(FilterType::Nodelete),
             prev_kv: create.prev_kv,
             from,
         };
@@ -244,7 +244,7 @@ impl Session {
         match registered.token {
             Some(token) => {
                 if let Some(group) = self.live.get_mut(&token) {
-                    group.watches.retain(|w| w.id != id);
+                    group.watches.retain(|watch| watch.id != id);
                     if group.watches.is_empty()
                         && let (Some(feed), Some(group)) = (&self.feed, self.live.remove(&token))
                     {
@@ -253,7 +253,9 @@ impl Session {
                 }
             }
             None => {
-                self.catching.iter_mut().for_each(|group| group.watches.retain(|w| w.id != id));
+                for group in self.catching.iter_mut() {
+                    group.watches.retain(|watch| watch.id != id);
+                }
                 self.catching.retain(|group| !group.watches.is_empty());
             }
         }
@@ -309,7 +311,7 @@ impl Session {
             while let Some(feed_batch) = next {
                 for (token, published) in feed_batch {
                     events += published.events.len();
-                    bytes += published.events.iter().map(|e| e.kv.value.len()).sum::<usize>();
+                    bytes += published.events.iter().map(|event| event.kv.value.len()).sum::<usize>();
                     let place = *places.entry(token).or_insert_with(|| {
                         batches.push((token, Vec::new()));
                         batches.len() - 1
@@ -408,7 +410,9 @@ impl Session {
 
         match self.live.get_mut(&token) {
             Some(live) => live.watches.append(&mut group.watches),
-            None => drop(self.live.insert(token, group)),
+            None => {
+                self.live.insert(token, group);
+            }
         }
         Ok(())
     }
@@ -416,7 +420,7 @@ impl Session {
     fn feed_for(&mut self, group: &Group) -> Result<CatchUp, WatchError> {
         let feed = match &mut self.feed {
             Some(feed) => feed,
-            none => none.insert(self.api.store.feed()?),
+            slot => slot.insert(self.api.store.feed()?),
         };
         self.api.store.catch_up(feed, &group.range, group.next, EVENTS_PER_RESPONSE)
     }
@@ -486,12 +490,12 @@ impl Session {
             return Ok(());
         }
 
-        let behind = |group: &Group, requested: Revision| group.next <= requested;
+        let is_behind = |group: &Group, requested: Revision| group.next <= requested;
         let reached = self.reach().await?;
         let mut waiting = Vec::new();
         for requested in std::mem::take(&mut self.progress_requests) {
-            let live = self.live.is_empty() || reached.is_some_and(|reached| reached >= requested);
-            if live && !self.catching.iter().any(|group| behind(group, requested)) {
+            let is_live_caught_up = self.live.is_empty() || reached.is_some_and(|reached| reached >= requested);
+            if is_live_caught_up && !self.catching.iter().any(|group| is_behind(group, requested)) {
                 let header = self.api.header_at(requested);
                 self.send(&pb::WatchResponse { header, watch_id: STREAM_WATCH_ID, ..Default::default() });
             } else {
@@ -519,10 +523,10 @@ async fn leader_lost(store: Store, matters: bool) {
     }
     let mut leadership = store.leadership();
     loop {
-        if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
+        if leadership.wait_for(|state| state.leader.is_none()).await.is_err() {
             return;
         }
-        let back = leadership.wait_for(|l| l.leader.is_some());
+        let back = leadership.wait_for(|state| state.leader.is_some());
         if tokio::time::timeout(LEADER_MISSING_MAX, back).await.is_err() {
             return;
         }

@@ -41,7 +41,9 @@ impl StreamWriter {
         self.buffer.reserve(len + PREFIX_BYTES);
         self.buffer.put_u8(0);
         self.buffer.put_u32(len as u32);
-        parts.iter().for_each(|part| self.buffer.put_slice(part));
+        for part in parts {
+            self.buffer.put_slice(part);
+        }
     }
 
     /// Sends the buffer once it reaches the chunk size, waiting if the client is behind. Returns false if the client
