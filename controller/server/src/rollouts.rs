@@ -61,14 +61,18 @@ struct Trial {
 
 /// The resource version of each workload that has opted in, by namespace.
 fn opted_in(view: &View) -> BTreeMap<String, ByWorkload<String>> {
-    let all = (view.deployments.iter().map(|(key, object)| ("Deployment", key, &object.metadata)))
+    let workloads = (view.deployments.iter().map(|(key, object)| ("Deployment", key, &object.metadata)))
         .chain(view.stateful_sets.iter().map(|(key, object)| ("StatefulSet", key, &object.metadata)))
         .chain(view.daemon_sets.iter().map(|(key, object)| ("DaemonSet", key, &object.metadata)));
 
     let mut found = BTreeMap::<_, ByWorkload<_>>::new();
-    for (kind, key, metadata) in all.filter(|(_, _, metadata)| metadata.deletion_timestamp.is_none()) {
+    for (kind, key, metadata) in workloads.filter(|(_, _, metadata)| metadata.deletion_timestamp.is_none()) {
         let is_set = |name: &str| {
-            metadata.annotations.as_ref().and_then(|all| all.get(name)).is_some_and(|value| value == "true")
+            metadata
+                .annotations
+                .as_ref()
+                .and_then(|annotations| annotations.get(name))
+                .is_some_and(|value| value == "true")
         };
         if is_set(reload::ANNOTATION) || is_set(rollback::ANNOTATION) {
             let version = metadata.resource_version.clone().unwrap_or_default();
@@ -100,9 +104,9 @@ pub async fn run(leading: LeaderContext) -> TaskResult {
             namespaces.insert(namespace, Some(tracked));
         }
 
-        let all = opted_in(&leading.view.read());
-        namespaces.retain(|namespace, tracked| tracked.is_none() || all.contains_key(namespace));
-        for (namespace, workloads) in all {
+        let workloads = opted_in(&leading.view.read());
+        namespaces.retain(|namespace, tracked| tracked.is_none() || workloads.contains_key(namespace));
+        for (namespace, workloads) in workloads {
             let idle = namespaces.entry(namespace.clone()).or_insert_with(|| Some(ByWorkload::new()));
             if let Some(tracked) = idle.take_if(|tracked| mark_due(tracked, workloads, &leading.view.read())) {
                 let leading = leading.clone();
@@ -218,15 +222,15 @@ impl Tracked {
         let namespace = meta::namespace(workload);
         let selector = LabelSelector::from_json(&workload["spec"]["selector"]);
         let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
-        let own = Select::labels(namespace, &selector.to_string());
-        let revisions = list(client, "apps", resource, &own).await?;
+        let selection = Select::labels(namespace, &selector.to_string());
+        let revisions = list(client, "apps", resource, &selection).await?;
         let rollout = Rollout { workload, revisions: &revisions, pods: &[], events: &[] };
         if !rollback::is_on_trial(rollout) {
             self.trial = None;
             return Ok(None);
         }
 
-        let pods = list(client, "", "pods", &own).await?;
+        let pods = list(client, "", "pods", &selection).await?;
         let of_pods = Select { namespace: namespace.into(), ..Select::fields("involvedObject.kind=Pod") };
         let events = list(client, "", "events", &of_pods).await?;
         let rollout = Rollout { pods: &pods, events: &events, ..rollout };

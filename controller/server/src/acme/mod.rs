@@ -195,8 +195,12 @@ impl AcmeController {
     async fn store_failure(&mut self, key: &Key) {
         let failure = self.pace.failure(key);
         match stored::write(&self.leading, key, failure).await {
-            Ok(()) if failure.is_some() => drop(self.stored.insert(key.clone())),
-            Ok(()) => drop(self.stored.remove(key)),
+            Ok(()) if failure.is_some() => {
+                self.stored.insert(key.clone());
+            }
+            Ok(()) => {
+                self.stored.remove(key);
+            }
             Err(error) => tasks::report_item_error(&error),
         }
     }
@@ -207,11 +211,11 @@ impl AcmeController {
         }
     }
 
-    async fn record(&self, key: &Key, wish: &CertificateRequest, warning: bool, message: &str) {
+    async fn record(&self, key: &Key, wish: &CertificateRequest, is_warning: bool, message: &str) {
         tracing::info!(secret = %key, "{message}");
         for note in &wish.notes {
-            let reason = if warning { note.reason } else { "CertificateIssued" };
-            let note = EventNote { warning, reason, message: message.into(), ..note.clone() };
+            let reason = if is_warning { note.reason } else { "CertificateIssued" };
+            let note = EventNote { warning: is_warning, reason, message: message.into(), ..note.clone() };
             self.leading.events.record(&self.client, &note, "acme").await;
         }
     }
@@ -229,7 +233,7 @@ impl AcmeController {
 
         let stored = secrets::read(&self.client, key).await?.and_then(|secret| secrets::entry(&secret, "tls.crt"));
         let pem = stored.unwrap_or_default();
-        attempt.expiry = Certificate::covering(&pem, &BTreeSet::new()).map(|any| any.validity.end);
+        attempt.expiry = Certificate::covering(&pem, &BTreeSet::new()).map(|certificate| certificate.validity.end);
 
         let mut replaces = None;
         if let Some(current) = Certificate::covering(&pem, hosts) {

@@ -83,9 +83,9 @@ fn validation_failed(reason: &str) -> anyhow::Error {
 
 /// Returns the key authorizations of pending challenges. If they `are_served`, also requests validation.
 async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<String>> {
-    let mut all = order.authorizations();
+    let mut authorizations = order.authorizations();
     let mut responses = Vec::new();
-    while let Some(authorization) = all.next().await {
+    while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("reading the authorizations")?;
         if authorization.status == AuthorizationStatus::Pending {
             let mut challenge = authorization
@@ -102,9 +102,9 @@ async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<S
 
 /// Returns the ACME server's validation error.
 async fn validation_error(order: &mut Order) -> Option<String> {
-    let mut all = order.authorizations();
+    let mut authorizations = order.authorizations();
     loop {
-        let mut authorization = all.next().await?.ok()?;
+        let mut authorization = authorizations.next().await?.ok()?;
         if let Some(problem) =
             authorization.refresh().await.ok()?.challenges.iter().find_map(|tried| tried.error.as_ref())
         {

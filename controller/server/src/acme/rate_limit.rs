@@ -144,9 +144,9 @@ impl OrderLimiter {
 
     /// Counts an order if the namespace is within its limit.
     pub fn spend(&mut self, namespace: &str, now: Timestamp) -> bool {
-        let may = self.orders.iter().filter(|(of, _)| of == namespace).count() < ORDERS_MAX;
-        self.orders.extend(may.then(|| (namespace.to_owned(), now)));
-        may
+        let is_allowed = self.orders.iter().filter(|(ordered_in, _)| ordered_in == namespace).count() < ORDERS_MAX;
+        self.orders.extend(is_allowed.then(|| (namespace.to_owned(), now)));
+        is_allowed
     }
 
     /// Drops expired and unused entries.

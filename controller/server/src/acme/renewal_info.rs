@@ -47,12 +47,12 @@ pub struct RenewalInfo {
 impl RenewalInfo {
     /// The cached suggestion, unless it is time for a query.
     pub fn cached(&self, key: &Key, id: &CertificateIdentifier<'static>, now: Timestamp) -> Option<Suggestion> {
-        let mut known = self.known(key, id);
+        let mut known = self.cached_suggestion(key, id);
         known.next_query = known.next_query.max(self.paused_until);
         Some(known).filter(|known| now < known.next_query)
     }
 
-    fn known(&self, key: &Key, id: &CertificateIdentifier<'static>) -> Suggestion {
+    fn cached_suggestion(&self, key: &Key, id: &CertificateIdentifier<'static>) -> Suggestion {
         let known = self.suggestions.get(key).filter(|known| known.id == *id).cloned();
         known.unwrap_or(Suggestion { id: id.clone(), window: None, next_query: Timestamp::MIN })
     }
@@ -65,7 +65,7 @@ impl RenewalInfo {
         id: &CertificateIdentifier<'static>,
         now: Timestamp,
     ) -> Suggestion {
-        let mut suggestion = Suggestion { next_query: now + INTERVAL, ..self.known(key, id) };
+        let mut suggestion = Suggestion { next_query: now + INTERVAL, ..self.cached_suggestion(key, id) };
 
         match get(http, directory, now).await {
             Ok((Directory { renewal_info: None }, _)) => {}

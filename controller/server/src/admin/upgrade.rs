@@ -39,14 +39,14 @@ pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> 
         }
         (Method::POST, ["", kind @ ("servers" | "nodes"), name, action]) => {
             let (action, body) = match action.strip_prefix("copy/") {
-                Some(sha256) => (format!("stage/{sha256}"), staged(sha256).await?),
+                Some(sha256) => (format!("stage/{sha256}"), open_staged(sha256).await?),
                 None => ((*action).to_owned(), body),
             };
 
             match *kind {
                 "nodes" => Ok(axum::Json(on_node(&server, name, &action, body).await?).into_response()),
                 _ if *name == server.options.name => {
-                    Ok(axum::Json(here(&server, &action, body).await?).into_response())
+                    Ok(axum::Json(handle_locally(&server, &action, body).await?).into_response())
                 }
                 _ => {
                     relay::to_server(
@@ -64,14 +64,14 @@ pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> 
     }
 }
 
-async fn staged(sha256: &str) -> Result<Body, Status> {
+async fn open_staged(sha256: &str) -> Result<Body, Status> {
     let path = upgrade::staged_path(sha256).map_err(|error| Status::bad_request(error.to_string()))?;
     let missing = |error| Status::failure(410, "Gone", format!("this server has not staged the binary: {error}"));
     let file = tokio::fs::File::open(path).await.map_err(missing)?;
     Ok(Body::from_stream(ReaderStream::with_capacity(file, 256 << 10)))
 }
 
-async fn here(server: &ServerState, action: &str, body: Body) -> Result<MachineStatus, Status> {
+async fn handle_locally(server: &ServerState, action: &str, body: Body) -> Result<MachineStatus, Status> {
     let status = upgrade::handle(action, body.into_data_stream()).await;
     let mut status = status.map_err(|error| Status::failure(409, "Conflict", format!("{error:#}")))?;
     status.has_agent = server.options.agent_flags.is_some();
@@ -82,17 +82,17 @@ async fn here(server: &ServerState, action: &str, body: Body) -> Result<MachineS
     Ok(status)
 }
 
-async fn check_health(server: &ServerState, own: &MachineStatus) -> Result<(), String> {
+async fn check_health(server: &ServerState, own_status: &MachineStatus) -> Result<(), String> {
     server.client().map_err(|_| "its API is starting")?;
     if !matches!(timeout(QUORUM_TIMEOUT, server.store.barrier()).await, Ok(Ok(()))) {
         return Err("its store has no quorum, or has not caught up".into());
     }
-    if !own.has_agent {
+    if !own_status.has_agent {
         return Ok(());
     }
     let agent = on_node(server, &server.options.name, "status", Body::empty()).await;
     let agent = agent.map_err(|_| "its agent has not connected")?;
-    if agent.sha256 != own.sha256 {
+    if agent.sha256 != own_status.sha256 {
         return Err("its agent runs another binary".into());
     }
     agent.problem.map_or(Ok(()), Err)

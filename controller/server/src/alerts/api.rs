@@ -48,7 +48,7 @@ fn unavailable(error: anyhow::Error) -> Status {
 }
 
 /// The latest that this server knows, also without a quorum.
-async fn known(server: &ServerState) -> anyhow::Result<(Receivers, Ledger)> {
+async fn latest_known(server: &ServerState) -> anyhow::Result<(Receivers, Ledger)> {
     if !*server.is_ready.borrow() {
         let copy = LocalCopy::read(server).await?;
         if copy.is_ahead_of_store(server) {
@@ -59,7 +59,7 @@ async fn known(server: &ServerState) -> anyhow::Result<(Receivers, Ledger)> {
 }
 
 async fn list(server: &ServerState) -> Result<Vec<ReceiverStatus>, Status> {
-    let (receivers, ledger) = known(server).await.map_err(unavailable)?;
+    let (receivers, ledger) = latest_known(server).await.map_err(unavailable)?;
 
     let status = |(name, receiver): (String, Receiver)| ReceiverStatus {
         format: receiver.format,
@@ -179,7 +179,7 @@ async fn change<T>(server: &ServerState, edit: impl Fn(&mut Receivers) -> Result
 
 /// Any server may have to send, so each one tests.
 async fn test(server: &ServerState, selection: Selection) -> Result<Vec<TestResult>, Status> {
-    let (receivers, _) = known(server).await.map_err(unavailable)?;
+    let (receivers, _) = latest_known(server).await.map_err(unavailable)?;
     let mut names: Vec<_> = server.store.members().into_iter().map(|member| member.name).collect();
     names.sort();
 

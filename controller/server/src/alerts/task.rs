@@ -203,7 +203,9 @@ impl AlertTask {
             self.copy.ledger.retain_receivers(|name| self.outlets.contains_key(name));
             self.start_requests(is_fresh && self.has_quorum && !self.is_quorum_lost, now);
         } else {
-            self.outlets.values_mut().for_each(|outlet| outlet.delivery.stand_by());
+            for outlet in self.outlets.values_mut() {
+                outlet.delivery.stand_by();
+            }
         }
         self.persist();
 

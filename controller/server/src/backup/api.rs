@@ -45,7 +45,8 @@ pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> 
     let (request, body) = request.into_parts();
     match (request.method, request.uri.path()) {
         (Method::GET, ARCHIVE) => {
-            let Query(contents) = Query::try_from_uri(&request.uri).map_err(|e| Status::bad_request(e.body_text()))?;
+            let Query(contents) =
+                Query::try_from_uri(&request.uri).map_err(|error| Status::bad_request(error.body_text()))?;
             Ok(stream(server, contents))
         }
         (Method::POST, NOW) => Ok(Json(take(&server).await.map_err(failed)?).into_response()),

@@ -45,7 +45,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rests before each item for as long as the previous one took. A backup at the lowest priority still delays writes
 /// while it works.
-fn paced<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+fn pace<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
     let mut resumed = Instant::now();
     items.inspect(move |_| {
         std::thread::sleep(resumed.elapsed().min(REST_MAX));
@@ -114,7 +114,7 @@ fn write_entries(
     let files = cluster_files(&dir)?;
     let store = server.store.clone();
     let chunks = wait(async move { store.export().await })??;
-    let chunks = futures_util::stream::iter(paced(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
+    let chunks = futures_util::stream::iter(pace(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
     archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
 
     // The snapshot must not need a key that the archive lacks.
@@ -199,8 +199,10 @@ fn summarize(server: &Arc<ServerState>, has_images: bool) -> anyhow::Result<Summ
                 summary.folders.push(Volume { is_excluded: item.is_excluded, ..Volume::of_folder(tracked.folder) });
             }
             (None, None) => {
-                let own = summary.volumes.iter_mut().filter(|volume| volume.name == item.id);
-                own.for_each(|volume| volume.is_excluded = item.is_excluded);
+                let volumes = summary.volumes.iter_mut().filter(|volume| volume.name == item.id);
+                for volume in volumes {
+                    volume.is_excluded = item.is_excluded;
+                }
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow
 
     let listed = list_folder(&schedule.dir)?.iter().map(|file| file.name().to_owned()).collect();
     let kept = kept_backups(&index, listed, schedule.retention);
-    let own = incremental::owner(server) + "/";
+    let own_prefix = incremental::owner(server) + "/";
     // Expiry must also work on a full disk.
     if let Err(error) = announce_deletions(server, &kept) {
         tracing::warn!("cannot note which repositories will shrink: {error:#}");
@@ -37,7 +37,7 @@ pub(super) fn run(server: &Arc<ServerState>, latest: Option<&Summary>) -> anyhow
         let Some(records) = index.repositories.get_mut(&place.location()) else { continue };
         records.retain(|path, record| {
             let is_idle = latest.is_some_and(|summary| !has_added_to(summary, &place.location(), path));
-            !path.starts_with(&own)
+            !path.starts_with(&own_prefix)
                 || expire(&Inspection { server, place: &place, path }, record, &kept, is_idle)
                     .inspect_err(|error| tracing::warn!(repository = path, "cannot delete expired data yet: {error:#}"))
                     .unwrap_or(true)

@@ -88,12 +88,12 @@ pub(super) async fn sync(server: &ServerState) -> anyhow::Result<bool> {
     let stored = load(server).await?;
     let mut in_pods = find_in_pods(server, &view).await?;
 
-    let mut all = in_pods.clone();
-    all.extend(stored.clone());
-    let mut states = query_nodes(server, &all).await;
+    let mut folders = in_pods.clone();
+    folders.extend(stored.clone());
+    let mut states = query_nodes(server, &folders).await;
 
     let mut is_settled = true;
-    for (id, known) in &all {
+    for (id, known) in &folders {
         let Folder { namespace, node, .. } = &known.folder;
         let current = stored.get(id).filter(|stored| namespace_uid(&view, namespace) == Some(&stored.namespace_uid));
         let is_node_deleted = view.nodes.get(&Key::new("", node)).is_none();
@@ -220,7 +220,8 @@ async fn annotate_services(server: &ServerState, view: &View, records: &Records)
         let wanted = folders.iter().filter(|tracked| !tracked.is_excluded);
         let paths = skiff_json::to_string(&BTreeSet::from_iter(wanted.map(|tracked| &tracked.folder.path)))?;
 
-        let annotation = |name: &str| service.metadata.annotations.as_ref().and_then(|all| all.get(name));
+        let annotation =
+            |name: &str| service.metadata.annotations.as_ref().and_then(|annotations| annotations.get(name));
         if annotation(USED_FOLDERS) == Some(&ids) && annotation(USED_PATHS) == Some(&paths) {
             continue;
         }

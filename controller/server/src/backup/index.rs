@@ -124,9 +124,9 @@ impl Index {
             for backup in &backups {
                 let was_held = status.held.remove(&backup.location).is_some();
                 let Some(items) = held.get(backup.name()) else { continue };
-                let more = if items.len() > 1 { format!(" and {} more", items.len() - 1) } else { String::new() };
+                let suffix = if items.len() > 1 { format!(" and {} more", items.len() - 1) } else { String::new() };
                 let first = inventories.get(backup.name()).map(|inventory| inventory.describe(&items[0]));
-                let items = format!("{}{more}", first.as_ref().unwrap_or(&items[0]));
+                let items = format!("{}{suffix}", first.as_ref().unwrap_or(&items[0]));
                 if !was_held {
                     tracing::info!("keeping the expired backup {} for the last good copy of {items}", backup.location);
                 }

@@ -75,13 +75,13 @@ pub(crate) async fn recover_and_restart(options: &Options) -> anyhow::Result<()>
 /// Rejects address ranges in which the restored pods and Services do not fit.
 pub(crate) fn check_flags(options: &Options) -> anyhow::Result<()> {
     let Some(marker) = Marker::read(options) else { return Ok(()) };
-    for (flag, given) in [("cluster-cidr", &options.cluster_cidr), ("service-cidr", &options.service_cidr)] {
+    for (flag, value) in [("cluster-cidr", &options.cluster_cidr), ("service-cidr", &options.service_cidr)] {
         let Some(stored) = marker.flags.get(flag).and_then(|values| values.first()) else { continue };
         let old = Cidr::list(stored).unwrap_or_default();
-        let new = Cidr::list(given).unwrap_or_default();
+        let new = Cidr::list(value).unwrap_or_default();
         ensure!(
             new.starts_with(&old),
-            "the restored cluster has --{flag} {stored}, not {given}; start the server with that value"
+            "the restored cluster has --{flag} {stored}, not {value}; start the server with that value"
         );
     }
     Ok(())

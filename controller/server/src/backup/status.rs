@@ -70,7 +70,9 @@ fn read_folder(server: &ServerState) -> anyhow::Result<()> {
     let mut copies = Copies::default();
     for (inventory, copy) in in_folder.chain(in_bucket) {
         let good = inventory.volumes().filter(|(_, is_consistent)| *is_consistent);
-        good.for_each(|(volume, _)| copies.add(volume, copy.clone()));
+        for (volume, _) in good {
+            copies.add(volume, copy.clone());
+        }
     }
 
     let torn = index.folder.iter().chain(&index.bucket).filter_map(|(name, inventory)| {
@@ -144,16 +146,16 @@ pub(crate) async fn of_cluster(server: &ServerState) -> anyhow::Result<ClusterSt
         Some(ServerStatus { deadline, ..status })
     };
 
-    let mut own = server.backups.borrow().clone();
-    own.scope.get_or_insert_with(|| server.options.backup.scope(false));
+    let mut own_status = server.backups.borrow().clone();
+    own_status.scope.get_or_insert_with(|| server.options.backup.scope(false));
     for (volume, time) in exports.newest().filter(|(volume, _)| *volume != OBJECTS) {
-        let newest = own.good_copies.entry(volume.clone()).or_insert(time);
+        let newest = own_status.good_copies.entry(volume.clone()).or_insert(time);
         *newest = time.max(*newest);
     }
 
     let members = server.store.members();
     let others = members.iter().filter(|member| member.id != server.store.id());
-    let mut servers: Vec<_> = others.filter_map(|member| published(member.id)).chain([own]).collect();
+    let mut servers: Vec<_> = others.filter_map(|member| published(member.id)).chain([own_status]).collect();
     servers.sort_by(|a, b| a.server.cmp(&b.server));
 
     let claims = data.iter().filter(|item| !item.is_folder && item.unsupported.is_none());

@@ -208,8 +208,9 @@ impl ServerFiles {
     pub fn replace_ca(&self, pair: &CertPair) -> anyhow::Result<()> {
         let mut former = self.former_hashes()?;
         let now = hashes(&pair.certificate)?;
-        let go: Vec<_> = hashes(&self.ca()?.certificate)?.into_iter().filter(|h| !now.contains(h)).collect();
-        former.extend(go.into_iter().filter(|h| !former.contains(h)).collect::<Vec<_>>());
+        let retired: Vec<_> =
+            hashes(&self.ca()?.certificate)?.into_iter().filter(|ca_hash| !now.contains(ca_hash)).collect();
+        former.extend(retired.into_iter().filter(|ca_hash| !former.contains(ca_hash)).collect::<Vec<_>>());
         self.write_secret(FORMER_CA_FILE, &former.join("\n"))?;
         let admin_key = self.dir.join(ADMIN_KEY);
         if self.ca()?.key != pair.key && admin_key.exists() {
@@ -228,7 +229,7 @@ impl ServerFiles {
 
     /// Whether this hash belongs to a current or former cluster CA.
     pub fn is_known_ca(&self, hash: &str) -> anyhow::Result<bool> {
-        Ok(hashes(&self.ca()?.certificate)?.iter().chain(&self.former_hashes()?).any(|h| h == hash))
+        Ok(hashes(&self.ca()?.certificate)?.iter().chain(&self.former_hashes()?).any(|known| known == hash))
     }
 
     /// Returns the peer addresses from when this server joined, or `None` for the bootstrap server.

@@ -59,10 +59,10 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let mut changes = leading.changes.subscribe();
     let everything = || {
         let view = leading.view.read();
-        let all = view
+        let requests = view
             .identities_in("")
             .filter(|identity| identity.resource.plural == PLURAL && identity.resource.group == GROUP);
-        all.map(|identity| Key::clone(&identity.key)).collect::<BTreeSet<_>>()
+        requests.map(|identity| Key::clone(&identity.key)).collect::<BTreeSet<_>>()
     };
     let mut due = everything();
     let mut resync_at = Instant::now() + RESYNC_INTERVAL;
@@ -85,8 +85,8 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
         tokio::select! {
             update = changes.recv() => match update {
                 Ok(Changes::These(update)) => {
-                    let ours = update.iter().filter(|change| change.resource.plural == PLURAL && !change.gone);
-                    due = ours.map(|change| change.key.clone()).collect();
+                    let requests = update.iter().filter(|change| change.resource.plural == PLURAL && !change.gone);
+                    due = requests.map(|change| change.key.clone()).collect();
                 }
                 Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => due = everything(),
                 Err(RecvError::Closed) => return Ok(()),
@@ -173,8 +173,9 @@ fn next(object: &Value, now: Timestamp, key_of: KeyOf<'_>) -> CsrAction {
 
 /// Whether `usages` includes `needed` and otherwise only the permitted companions.
 fn are_for(usages: &[String], needed: &str) -> bool {
-    let goes_along = |usage: &String| usage == needed || usage == "digital signature" || usage == "key encipherment";
-    usages.iter().any(|usage| usage == needed) && usages.iter().all(goes_along)
+    let is_allowed_usage =
+        |usage: &String| usage == needed || usage == "digital signature" || usage == "key encipherment";
+    usages.iter().any(|usage| usage == needed) && usages.iter().all(is_allowed_usage)
 }
 
 fn validate_client(requester: &CsrSubject, usages: &[String]) -> Option<String> {

@@ -15,13 +15,15 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
     let mut changes = server.changes.subscribe();
     let mut bundles = server.cluster_ca.bundles();
-    let members = || server.store.members().into_iter().map(|m| m.id).collect::<Vec<_>>();
+    let members = || server.store.members().into_iter().map(|member| member.id).collect::<Vec<_>>();
     let mut known = members();
 
     loop {
-        let again = tokio::select! {
+        let should_refresh = tokio::select! {
             update = changes.recv() => match update {
-                Ok(Changes::These(update)) => update.iter().any(|c| c.gone && c.resource.plural == "nodes"),
+                Ok(Changes::These(update)) => {
+                    update.iter().any(|change| change.gone && change.resource.plural == "nodes")
+                }
                 Ok(Changes::Everything) | Err(broadcast::error::RecvError::Lagged(_)) => true,
                 Err(broadcast::error::RecvError::Closed) => return Ok(()),
             },
@@ -31,7 +33,7 @@ pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
                 std::mem::replace(&mut known, now) != known
             }
         };
-        if again {
+        if should_refresh {
             server.revocations.send_modify(|count| *count += 1);
         }
     }

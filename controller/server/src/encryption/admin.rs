@@ -59,14 +59,14 @@ pub(crate) async fn handle(server: &ServerState, method: &str, path: &str) -> Re
             let id = path
                 .trim_start_matches(FORGET)
                 .parse()
-                .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
+                .map_err(|error: skiff_identity::Error| Status::bad_request(error.to_string()))?;
             forget(server, id).await?;
         }
         ("post", path) if path.starts_with(DROP) => {
             let id = path
                 .trim_start_matches(DROP)
                 .parse()
-                .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
+                .map_err(|error: skiff_identity::Error| Status::bad_request(error.to_string()))?;
             drop_undecryptable(server, id).await?;
         }
         _ => return Err(Status::failure(404, "NotFound", "unknown path or method")),
@@ -95,13 +95,13 @@ async fn report(server: &ServerState) -> Result<EncryptionStatus, Status> {
     let plan = records.plan.as_ref();
     let key = plan.map(|plan| plan.key);
     let has_one_key = sealed.keys().all(|id| Some(*id) == key);
-    let complete = plan.is_some_and(|plan| plan.in_use && plan.covers(&prefixes))
+    let is_complete = plan.is_some_and(|plan| plan.in_use && plan.covers(&prefixes))
         && servers.iter().all(|status| status.seals_with == key)
         && has_one_key
         && clear == 0;
 
     let sealed = sealed.into_iter().map(|(id, count)| (id.to_string(), count)).collect();
-    Ok(EncryptionStatus { key, complete, servers, sealed, clear, prefixes })
+    Ok(EncryptionStatus { key, complete: is_complete, servers, sealed, clear, prefixes })
 }
 
 /// Returns the plan if no rotation is in progress.
@@ -143,8 +143,8 @@ async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
     let count = counts.sealed.remove(&id).unwrap_or(0);
     if count > 0 {
         // Trigger another re-encryption pass, so that a later retry succeeds.
-        let again = KeyPlan { rewritten: Vec::new(), ..plan.clone() };
-        write(server, &again, &records, None).await?;
+        let restarted = KeyPlan { rewritten: Vec::new(), ..plan.clone() };
+        write(server, &restarted, &records, None).await?;
         let message = format!(
             "the store has {} encrypted with the key {id}; re-encryption is in progress, try again",
             skiff_types::plural::count(count, "value")
@@ -160,8 +160,8 @@ async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
 /// Deletes values that no server can decrypt.
 async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Status> {
     let records = read(server).await?;
-    let holds = records.servers.values().any(|held| held.keys.contains(&id));
-    if holds && !server.key_manager.ring.keys().contains(id) {
+    let is_held = records.servers.values().any(|held| held.keys.contains(&id));
+    if is_held && !server.key_manager.ring.keys().contains(id) {
         let message = format!("another server has the key {id}, and this one is about to receive it; try again");
         return Err(Status::failure(409, "Conflict", message));
     }

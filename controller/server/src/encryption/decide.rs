@@ -58,7 +58,7 @@ pub enum KeyAction {
 
 /// Returns the next action, or `None` if there is nothing to do.
 pub fn next(input: &KeySyncInput<'_>) -> Option<KeyAction> {
-    own(input).or_else(|| give(input)).or_else(|| if input.leads { lead(input) } else { None })
+    local_action(input).or_else(|| give(input)).or_else(|| if input.leads { lead(input) } else { None })
 }
 
 /// Whether this server's keys satisfy the plan, which it needs before it may encrypt. Once a key is in use, nothing is
@@ -66,13 +66,13 @@ pub fn next(input: &KeySyncInput<'_>) -> Option<KeyAction> {
 pub fn follows(plan: Option<&KeyPlan>, keys: &EncryptionKeys) -> bool {
     plan.is_none_or(|plan| {
         let current = keys.current;
-        let forgotten = current.is_some_and(|id| plan.forgotten.contains(&id));
-        !forgotten && (!plan.in_use || current == Some(plan.key))
+        let is_forgotten = current.is_some_and(|id| plan.forgotten.contains(&id));
+        !is_forgotten && (!plan.in_use || current == Some(plan.key))
     })
 }
 
 /// Returns an action on this server's keys.
-fn own(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+fn local_action(input: &KeySyncInput<'_>) -> Option<KeyAction> {
     let KeySyncInput { me, records, keys, .. } = *input;
     if let Some(plan) = &records.plan {
         if let Some(id) = plan.forgotten.iter().find(|id| keys.contains(**id) && keys.current != Some(**id)) {
@@ -85,8 +85,9 @@ fn own(input: &KeySyncInput<'_>) -> Option<KeyAction> {
 
     let missing_keys = missing_keys(input, keys.ids().collect());
     if let Some(request_key) = input.request_key {
-        let response =
-            missing_keys.iter().find(|id| records.given.get(&(me, **id)).is_some_and(|given| given.to == request_key));
+        let response = missing_keys
+            .iter()
+            .find(|id| records.given.get(&(me, **id)).is_some_and(|response| response.to == request_key));
         if let Some(id) = response {
             return Some(KeyAction::Take(*id));
         }
@@ -100,18 +101,18 @@ fn own(input: &KeySyncInput<'_>) -> Option<KeyAction> {
         return Some(KeyAction::Report(held));
     }
 
-    let ours = records.given.iter().filter(|((member, _), _)| *member == me);
-    let mut stale = ours.filter(|(_, given)| Some(&given.to) != held.asks.as_ref());
+    let responses = records.given.iter().filter(|((member, _), _)| *member == me);
+    let mut stale = responses.filter(|(_, response)| Some(&response.to) != held.asks.as_ref());
     stale.next().map(|((_, id), _)| KeyAction::Drop(*id))
 }
 
-/// Returns the keys missing from `has`, out of the plan's key and those that other servers have.
-fn missing_keys(input: &KeySyncInput<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
+/// Returns the keys missing from `held_keys`, out of the plan's key and those that other servers have.
+fn missing_keys(input: &KeySyncInput<'_>, held_keys: Vec<KeyId>) -> Vec<KeyId> {
     let records = input.records;
     let known = records.servers.values().flat_map(|held| held.keys.iter().copied());
     let wanted = known.chain(records.plan.iter().map(|plan| plan.key));
-    let forgotten = |id: &KeyId| records.plan.as_ref().is_some_and(|plan| plan.forgotten.contains(id));
-    let mut wanted: Vec<_> = wanted.filter(|id| !has.contains(id) && !forgotten(id)).collect();
+    let is_forgotten = |id: &KeyId| records.plan.as_ref().is_some_and(|plan| plan.forgotten.contains(id));
+    let mut wanted: Vec<_> = wanted.filter(|id| !held_keys.contains(id) && !is_forgotten(id)).collect();
     wanted.sort();
     wanted.dedup();
     wanted
@@ -126,8 +127,8 @@ fn give(input: &KeySyncInput<'_>) -> Option<KeyAction> {
         let Some(id) = missing_keys(input, held.keys.clone()).into_iter().find(|id| giver(input, *id).is_some()) else {
             continue;
         };
-        let given = records.given.get(&(*member, id)).is_some_and(|given| given.to == *to);
-        if !given && keys.contains(id) && giver(input, id) == Some(me) {
+        let has_response = records.given.get(&(*member, id)).is_some_and(|response| response.to == *to);
+        if !has_response && keys.contains(id) && giver(input, id) == Some(me) {
             return Some(KeyAction::Give { id, member: *member, to: to.clone() });
         }
     }
@@ -135,8 +136,8 @@ fn give(input: &KeySyncInput<'_>) -> Option<KeyAction> {
 }
 
 fn giver(input: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
-    let has = |member: &&MemberId| input.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
-    input.members.iter().filter(has).min().copied()
+    let holds_key = |member: &&MemberId| input.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
+    input.members.iter().filter(holds_key).min().copied()
 }
 
 /// Returns the leader's cluster-wide action.
@@ -162,17 +163,17 @@ fn lead(input: &KeySyncInput<'_>) -> Option<KeyAction> {
         return Some(KeyAction::Replace(plan.clone()));
     }
 
-    let all = |is: &dyn Fn(&ServerKeyRecord) -> bool| {
-        members.iter().all(|member| records.servers.get(member).is_some_and(is))
+    let all_servers = |predicate: &dyn Fn(&ServerKeyRecord) -> bool| {
+        members.iter().all(|member| records.servers.get(member).is_some_and(predicate))
     };
     if !plan.in_use {
-        let everywhere = all(&|held| held.keys.contains(&plan.key));
+        let everywhere = all_servers(&|held| held.keys.contains(&plan.key));
         return everywhere.then(|| KeyAction::Plan(KeyPlan { in_use: true, ..plan.clone() }));
     }
 
     // No server writes with another key under this plan. One that joined with older keys or was down shows as
     // incomplete.
-    if !all(&|held| held.seals_with == Some(plan.key)) {
+    if !all_servers(&|held| held.seals_with == Some(plan.key)) {
         return None;
     }
 

@@ -70,7 +70,7 @@ struct KeySyncTask {
 
 impl KeySyncTask {
     fn members(&self) -> Vec<MemberId> {
-        self.server.store.members().into_iter().map(|m| m.id).collect()
+        self.server.store.members().into_iter().map(|member| member.id).collect()
     }
 
     /// Executes actions until none is left or one fails.
@@ -112,9 +112,9 @@ impl KeySyncTask {
 
         match action {
             KeyAction::Take(id) => {
-                let given = records.given.get(&(me, id)).context("the key response is gone")?;
+                let response = records.given.get(&(me, id)).context("the key response is gone")?;
                 // A request key is used only once, whether or not decryption succeeds.
-                let key = self.request.take().context("no key request is pending")?.decrypt(given);
+                let key = self.request.take().context("no key request is pending")?.decrypt(response);
                 self.write(Txn::of(Op::delete(key_records::given_key(me, id)))).await?;
                 let key = key?;
                 manager.change(|keys| keys.add(key))?;
@@ -139,8 +139,8 @@ impl KeySyncTask {
             }
             KeyAction::Give { id, member, to } => {
                 let keys = manager.ring.keys();
-                let given = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
-                let put = Op::put(key_records::given_key(member, id), skiff_json::to_vec(&given)?);
+                let response = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
+                let put = Op::put(key_records::given_key(member, id), skiff_json::to_vec(&response)?);
                 self.write(Txn::of(put)).await?;
                 tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
@@ -155,9 +155,9 @@ impl KeySyncTask {
             KeyAction::Replace(plan) => self.replace(plan, records, term).await?,
             KeyAction::Rewrite(plan) => self.rewrite(plan, records, term).await?,
             KeyAction::Clear(member) => {
-                let given = records.given.keys().filter(|(owner, _)| *owner == member);
+                let responses = records.given.keys().filter(|(owner, _)| *owner == member);
                 let mut ops: Vec<_> =
-                    given.map(|(owner, id)| Op::delete(key_records::given_key(*owner, *id))).collect();
+                    responses.map(|(owner, id)| Op::delete(key_records::given_key(*owner, *id))).collect();
                 ops.push(Op::delete(key_records::server_key(member)));
                 self.write(Txn { success: ops, fence: Some(term), ..Default::default() }).await?;
             }
@@ -188,10 +188,10 @@ impl KeySyncTask {
     }
 
     async fn rewrite(&mut self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
-        let own = self.server.objects.sealing().prefixes();
-        let prefixes = records.prefixes(own);
+        let own_prefixes = self.server.objects.sealing().prefixes();
+        let prefixes = records.prefixes(own_prefixes);
         let is_encrypted_from_start = std::mem::take(&mut self.is_first_plan)
-            && prefixes.iter().all(|prefix| own.contains(prefix))
+            && prefixes.iter().all(|prefix| own_prefixes.contains(prefix))
             && rewrite::count(&self.server.store, &prefixes).await?.clear == 0;
         rewrite::rewrite(&self.server, records, &plan, &prefixes, term).await?;
 

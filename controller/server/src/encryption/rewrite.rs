@@ -87,7 +87,7 @@ pub async fn rewrite(
                 continue;
             }
 
-            let plain = match ring.open(&kv.key, &kv.value) {
+            let plaintext = match ring.open(&kv.key, &kv.value) {
                 Ok(opened) => opened.map_or_else(|| kv.value.clone(), Into::into),
                 Err(error) => {
                     undecryptable.push(format!("{}: {error}", String::from_utf8_lossy(&kv.key)));
@@ -95,7 +95,7 @@ pub async fn rewrite(
                 }
             };
 
-            let encrypted = ring.seal(&kv.key, &plain)?.context("this server has no key in use")?;
+            let encrypted = ring.seal(&kv.key, &plaintext)?.context("this server has no key in use")?;
             let txn = Txn {
                 compare: vec![
                     Compare::mod_revision(kv.key.clone(), kv.mod_revision),

@@ -108,7 +108,7 @@ async fn scope(
 ) -> Result<Scope, Status> {
     let may_list_pods = async |namespace: &str| may(permission("list", "pods", namespace, "")).await;
     let forbidden =
-        |what: &str| Status::forbidden("", "", "", &format!("the list of problems requires permission to {what}"));
+        |action: &str| Status::forbidden("", "", "", &format!("the list of problems requires permission to {action}"));
 
     if !machine.is_empty() {
         let may_read = may(permission("get", "nodes", "", &machine)).await;
@@ -124,14 +124,14 @@ async fn scope(
         return Ok(Scope::Everything);
     }
 
-    let all: Vec<_> = server.view.read().namespaces.iter().map(|(key, _)| key.name.clone()).collect();
+    let namespaces: Vec<_> = server.view.read().namespaces.iter().map(|(key, _)| key.name.clone()).collect();
     let may_list_all = may_list_pods("").await;
-    if !may_list_all && all.len() > NAMESPACES_TRIED_MAX {
+    if !may_list_all && namespaces.len() > NAMESPACES_TRIED_MAX {
         return Err(forbidden("list pods in all namespaces; choose one"));
     }
 
     let mut names = BTreeSet::new();
-    for name in all {
+    for name in namespaces {
         if may_list_all || may_list_pods(&name).await {
             names.insert(name);
         }

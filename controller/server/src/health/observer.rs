@@ -50,12 +50,12 @@ impl Observer {
         let secrets = self.sites.iter().flat_map(|(_, sites)| sites.values()).flat_map(|site| &site.secrets).collect();
         let certificates = self.certificates.of_secrets(server, &view, secrets).await;
 
-        let own = own::health(server);
+        let own_health = own::health(server);
         Observations {
             now: Timestamp::now(),
             server: server.options.name.clone(),
-            role: self.role(server, &own),
-            servers: self.servers(server, own),
+            role: self.role(server, &own_health),
+            servers: self.servers(server, own_health),
             nodes: nodes(server, &view),
             view: View::clone(&view),
             sites: Sites::default(),
@@ -66,8 +66,8 @@ impl Observer {
         }
     }
 
-    fn role(&mut self, server: &ServerState, own: &ServerHealth) -> Role {
-        self.leaderless_since = (!own.has_leader).then(|| self.leaderless_since.unwrap_or_else(Instant::now));
+    fn role(&mut self, server: &ServerState, own_health: &ServerHealth) -> Role {
+        self.leaderless_since = (!own_health.has_leader).then(|| self.leaderless_since.unwrap_or_else(Instant::now));
 
         match self.leaderless_since {
             Some(since) => Role::Leaderless(since.elapsed()),
@@ -76,11 +76,11 @@ impl Observer {
         }
     }
 
-    fn servers(&mut self, server: &ServerState, own: ServerHealth) -> BTreeMap<String, Server> {
+    fn servers(&mut self, server: &ServerState, own_health: ServerHealth) -> BTreeMap<String, Server> {
         let peers = server.health_inputs.peers.borrow().clone();
         let reported = |peer: &Peer| if let Peer::Reports(report) = peer { report.health.committed_index } else { 0 };
-        let committed = peers.values().map(reported).fold(own.committed_index, u64::max);
-        let own = Arc::new(own);
+        let committed = peers.values().map(reported).fold(own_health.committed_index, u64::max);
+        let own_health = Arc::new(own_health);
 
         let was_behind = std::mem::take(&mut self.behind);
         let mut servers = BTreeMap::new();
@@ -96,7 +96,7 @@ impl Observer {
             };
 
             let contact = match peers.get(&member.id) {
-                _ if member.id == server.store.id() => reports(&own, SignedDuration::ZERO),
+                _ if member.id == server.store.id() => reports(&own_health, SignedDuration::ZERO),
                 Some(Peer::Reports(report)) => reports(&report.health, report.clock_offset()),
                 Some(Peer::SilentSince(since)) => Contact::Silent(since.elapsed()),
                 Some(Peer::Older) | None => Contact::Unobserved,

@@ -21,7 +21,7 @@ pub async fn monitor_disk(server: Arc<ServerState>) -> TaskResult {
 
 /// Reads only memory.
 pub fn health(server: &ServerState) -> ServerHealth {
-    let own = &server.health_inputs.own;
+    let measurements = &server.health_inputs.own;
     let status = server.store.status();
     let is_leader = status.leadership.is_leader();
     let now = Timestamp::now();
@@ -31,11 +31,11 @@ pub fn health(server: &ServerState) -> ServerHealth {
     let silent = names.filter(|name| server.heartbeats.absence(name, Instant::now()) >= SILENCE / 2);
 
     let writes = server.store.write_latency();
-    let disk = own.disk.borrow().clone().map(|disk| disk.with_writes(writes.pending, writes.recent));
+    let disk = measurements.disk.borrow().clone().map(|disk| disk.with_writes(writes.pending, writes.recent));
 
     let mut problems = server.alert_problems.borrow().clone();
     if is_leader && !view.storage_machines().is_empty() {
-        problems.extend(of_storage(server, now));
+        problems.extend(storage_problem(server, now));
     }
 
     ServerHealth {
@@ -47,9 +47,9 @@ pub fn health(server: &ServerState) -> ServerHealth {
         disks: Vec::from_iter(disk),
         silent_nodes: silent.cloned().collect(),
         failing_tasks: FailingTask::among("server", &tasks::statuses()),
-        settings: own.settings.borrow().clone(),
+        settings: measurements.settings.borrow().clone(),
         problems,
-        failed_orders: own
+        failed_orders: measurements
             .failed_orders
             .borrow()
             .iter()
@@ -59,7 +59,7 @@ pub fn health(server: &ServerState) -> ServerHealth {
     }
 }
 
-fn of_storage(server: &ServerState, now: Timestamp) -> Option<Problem> {
+fn storage_problem(server: &ServerState, now: Timestamp) -> Option<Problem> {
     if let Some(status) = &*server.storage.borrow() {
         return storage::problem(status, now);
     }

@@ -29,8 +29,8 @@ pub async fn put(store: &Store, records: &[pb::ImageRecord]) -> Result<(), NodeA
 }
 
 /// Lists the names with this prefix, in order.
-async fn list_prefix(store: &Store, with: &str) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
-    let request = RangeRequest { range: KeyRange::prefix(key(with)), ..Default::default() };
+async fn list_prefix(store: &Store, prefix: &str) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
+    let request = RangeRequest { range: KeyRange::prefix(key(prefix)), ..Default::default() };
     let found = store.range(request).await.map_err(unavailable)?;
     Ok(found.kvs.iter().filter_map(|kv| pb::ImageRecord::decode(kv.value.clone()).ok()).collect())
 }

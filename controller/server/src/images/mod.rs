@@ -111,9 +111,9 @@ pub async fn pull(
 /// may be that of an index of which only one platform is stored.
 fn match_record<'r>(records: &'r [pb::ImageRecord], name: &ImageName) -> Option<&'r pb::ImageRecord> {
     records.iter().find(|record| {
-        ImageName::parse(&record.reference).is_ok_and(|own| match &name.digest {
-            Some(_) => own.digest == name.digest,
-            None => own.tag == name.tag,
+        ImageName::parse(&record.reference).is_ok_and(|stored| match &name.digest {
+            Some(_) => stored.digest == name.digest,
+            None => stored.tag == name.tag,
         })
     })
 }

@@ -53,10 +53,11 @@ pub async fn record(server: &ServerState) -> Result<(), Error> {
 
 async fn record_hosts(store: &Store, server: &str, names: &[String], addresses: &[String]) -> Result<(), Error> {
     let recorded = read(store).await?;
-    let own = (format!("{RECORDS}server/{server}"), names.join("\n"));
-    let all = addresses.iter().map(|address| (format!("{RECORDS}address/{address}"), address.clone())).chain([own]);
+    let server_record = (format!("{RECORDS}server/{server}"), names.join("\n"));
+    let records =
+        addresses.iter().map(|address| (format!("{RECORDS}address/{address}"), address.clone())).chain([server_record]);
 
-    for (key, hosts) in all.filter(|(key, hosts)| recorded.get(key).map_or("", String::as_str) != hosts) {
+    for (key, hosts) in records.filter(|(key, hosts)| recorded.get(key).map_or("", String::as_str) != hosts) {
         store.txn(Txn::of(Op::put(key, hosts))).await?;
     }
     Ok(())

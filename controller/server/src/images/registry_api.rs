@@ -77,9 +77,9 @@ fn right(right: skiff_registry::Permission, repository: &Repository) -> Permissi
         skiff_registry::Permission::Push => "create",
         skiff_registry::Permission::Delete => "delete",
     };
-    let own = repository.family.strip_prefix(LOCAL_REGISTRY).and_then(|path| path.strip_prefix('/'));
+    let local_path = repository.family.strip_prefix(LOCAL_REGISTRY).and_then(|path| path.strip_prefix('/'));
     let (namespace, name) =
-        own.and_then(|path| path.split_once('/')).unwrap_or(("", own.unwrap_or(&repository.family)));
+        local_path.and_then(|path| path.split_once('/')).unwrap_or(("", local_path.unwrap_or(&repository.family)));
     Permission {
         verb: verb.into(),
         group: GROUP.into(),
@@ -89,7 +89,7 @@ fn right(right: skiff_registry::Permission, repository: &Repository) -> Permissi
     }
 }
 
-fn served(response: http::Response<skiff_registry::Body>) -> Response {
+fn convert_response(response: http::Response<skiff_registry::Body>) -> Response {
     response.map(Body::new)
 }
 
@@ -101,7 +101,7 @@ impl ExtraService for RegistryService {
     fn required_permission(&self, method: &Method, path: &str) -> Option<Permission> {
         // An unparsable path is rejected by the handler.
         let route = Route::read(path).ok()?;
-        route.right(method).map(|(what, repository)| right(what, repository))
+        route.right(method).map(|(verb, repository)| right(verb, repository))
     }
 
     fn error_response(&self, status: &Status) -> Response {
@@ -119,7 +119,7 @@ impl ExtraService for RegistryService {
             _ => &status.message,
         };
 
-        let mut response = served(RegistryError::new(code, message).response());
+        let mut response = convert_response(RegistryError::new(code, message).response());
         if code == ErrorCode::Unauthorized {
             response.headers_mut().insert(WWW_AUTHENTICATE, CHALLENGE);
         }
@@ -132,10 +132,10 @@ impl ExtraService for RegistryService {
         async move {
             let route = match Route::read(request.uri().path()) {
                 Ok(route) => route,
-                Err(rejection) => return served(rejection.response()),
+                Err(rejection) => return convert_response(rejection.response()),
             };
             let may_read = |repository: Repository| may(right(skiff_registry::Permission::Pull, &repository));
-            served(registry.handle(route, request, &may_read).await)
+            convert_response(registry.handle(route, request, &may_read).await)
         }
         .boxed()
     }

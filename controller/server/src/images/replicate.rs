@@ -93,7 +93,7 @@ fn fits(store: &ImageStore, record: &pb::ImageRecord) -> bool {
 
 /// Returns all referenced blobs, or `None` while an image that could still arrive is incomplete. If its only source is
 /// lost, the image that it replaced is the last usable copy.
-fn named(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Option<BTreeSet<Digest>> {
+fn referenced_digests(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Option<BTreeSet<Digest>> {
     let mut named = BTreeSet::new();
     for record in catalogue {
         // Older versions recorded no manifest.
@@ -113,7 +113,7 @@ async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
     let catalogue = catalog::all(&server.store).await?;
     let store = server.images.store.clone();
     let held = server.images.held.clone();
-    let freed = blocking(move || match named(&store, &catalogue) {
+    let freed = blocking(move || match referenced_digests(&store, &catalogue) {
         Some(named) => store.keep_only(|blob| named.contains(blob) || held.is_held(blob, Instant::now())),
         None => Ok(GcStats::default()),
     });
@@ -141,8 +141,8 @@ async fn fetch(server: &Arc<ServerState>, record: &pb::ImageRecord) {
         }
         match transfer::fetch_packed(&server.images.store, channel, &remote, None).await {
             Ok(_) => return,
-            Err(e) => {
-                tracing::warn!(server = peer, "fetching the image {} from another server: {e:#}", record.reference)
+            Err(error) => {
+                tracing::warn!(server = peer, "fetching the image {} from another server: {error:#}", record.reference)
             }
         }
     }
@@ -163,19 +163,23 @@ async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecor
 }
 
 fn others(server: &Arc<ServerState>) -> Vec<(String, Channel)> {
-    let members = server.store.members().into_iter().filter(|m| m.id != server.store.id() && !m.client_addr.is_empty());
+    let members = server
+        .store
+        .members()
+        .into_iter()
+        .filter(|member| member.id != server.store.id() && !member.client_addr.is_empty());
     members
-        .filter_map(|m| {
-            let channel = grpc::with_trust(&m.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok()?;
-            Some((m.name, channel))
+        .filter_map(|member| {
+            let channel = grpc::with_trust(&member.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok()?;
+            Some((member.name, channel))
         })
         .collect()
 }
 
 /// Waits until all reachable servers have these images.
 pub async fn wait_for_replication(server: &Arc<ServerState>, records: &[pb::ImageRecord]) {
-    let all = others(server).into_iter().map(|(peer, channel)| async move {
-        let arrived = tokio::time::timeout(REPLICATION_TIMEOUT, arrived(channel, records)).await;
+    let requests = others(server).into_iter().map(|(peer, channel)| async move {
+        let arrived = tokio::time::timeout(REPLICATION_TIMEOUT, await_images(channel, records)).await;
         if !matches!(arrived, Ok(Ok(()))) {
             tracing::warn!(
                 server = peer,
@@ -183,11 +187,11 @@ pub async fn wait_for_replication(server: &Arc<ServerState>, records: &[pb::Imag
             );
         }
     });
-    futures_util::future::join_all(all).await;
+    futures_util::future::join_all(requests).await;
 }
 
 /// Waits until a server has these images. Fails if it does not respond.
-async fn arrived(channel: Channel, records: &[pb::ImageRecord]) -> Result<(), tonic::Status> {
+async fn await_images(channel: Channel, records: &[pb::ImageRecord]) -> Result<(), tonic::Status> {
     for record in records {
         while lookup_on(channel.clone(), &record.reference).await?.is_none_or(|held| held.manifest != record.manifest) {
             tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
@@ -237,7 +241,7 @@ mod tests {
                 ..Default::default()
             };
             let catalogue: Vec<_> = manifests.iter().map(record).collect();
-            assert_eq!(named(&store, &catalogue).map(|named| named.len()), expect, "{manifests:?}");
+            assert_eq!(referenced_digests(&store, &catalogue).map(|named| named.len()), expect, "{manifests:?}");
         };
         check(&[], Some(0));
         check(&[(&whole, 1)], Some(2));

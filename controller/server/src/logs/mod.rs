@@ -73,7 +73,8 @@ fn permission(verb: &str, resource: &str, namespace: &str, name: &str) -> Permis
 
 async fn respond(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
     let namespace = uri.path().strip_prefix(PATH_PREFIX).unwrap_or_default().to_owned();
-    let query = axum::extract::Query::<Query>::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?.0;
+    let query =
+        axum::extract::Query::<Query>::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?.0;
     LabelSelector::parse(&query.label_selector).map_err(|error| Status::bad_request(error.to_string()))?;
 
     let may_list = may(permission("list", "pods", &namespace, "")).await;
@@ -96,7 +97,9 @@ async fn respond(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> R
     let records = stream::unfold((gather(server.clone(), api.clone(), request), access), next_permitted);
     let chunks = records.ready_chunks(CHUNK_RECORDS_MAX).map(|records| {
         let mut chunk = Vec::new();
-        records.iter().for_each(|record| record.write(&mut chunk));
+        for record in records.iter() {
+            record.write(&mut chunk);
+        }
         Ok::<_, Infallible>(chunk)
     });
     Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(chunks)).into_response())

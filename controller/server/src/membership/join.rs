@@ -93,7 +93,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
 /// Checks the CIDRs at bootstrap. A conflict would otherwise appear much later as dropped connections.
 fn check_ranges(options: &Options) -> anyhow::Result<()> {
     let parse = |text: &str, option: &str| {
-        skiff_types::cidr::Cidr::list(text).map_err(|e| anyhow::anyhow!("{option} {text:?}: {e}"))
+        skiff_types::cidr::Cidr::list(text).map_err(|error| anyhow::anyhow!("{option} {text:?}: {error}"))
     };
     let pods = parse(&options.cluster_cidr, "--cluster-cidr")?;
     let services = parse(&options.service_cidr, "--service-cidr")?;

@@ -70,7 +70,7 @@ async fn query(options: &Options) -> anyhow::Result<Option<Record>> {
         ));
     }
     let needs_key = options.agent_flags.is_some() && !response.node_key_hash.is_empty();
-    if needs_key && !embedded_agent::key_hash(options).is_ok_and(|own| own == response.node_key_hash) {
+    if needs_key && !embedded_agent::key_hash(options).is_ok_and(|own_hash| own_hash == response.node_key_hash) {
         conflicts.push(format!(
             "the Node {name:?} belongs to another machine or an earlier installation: choose another --name or, if \
              this machine replaces it, run `kubectl delete node {name}`"

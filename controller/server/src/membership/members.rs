@@ -111,9 +111,9 @@ async fn record_removal(server: &ServerState, id: MemberId) {
 
 /// Finds a server by name or ID.
 fn find(members: &[Member], name: &str) -> Result<MemberId, String> {
-    let found = members.iter().find(|m| m.name == name || format!("{:x}", m.id) == name);
-    found.map(|m| m.id).ok_or_else(|| {
-        let mut names: Vec<_> = members.iter().map(|m| m.name.as_str()).collect();
+    let found = members.iter().find(|member| member.name == name || format!("{:x}", member.id) == name);
+    found.map(|member| member.id).ok_or_else(|| {
+        let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         format!("the cluster has no server {name:?}; there are {}", names.join(", "))
     })

@@ -54,7 +54,7 @@ async fn connect(calls: &Calls, node: &str, kind: pb::call::Kind) -> Result<Dupl
 async fn relay(CallStream { send, mut receive, cancel_handle }: CallStream, connection: DuplexStream) {
     let (mut read, mut write) = tokio::io::split(connection);
 
-    let down = async {
+    let downstream = async {
         while let Some(frame) = receive.recv().await {
             if frame.channel != 0 || write.write_all(&frame.data).await.is_err() {
                 return;
@@ -62,7 +62,7 @@ async fn relay(CallStream { send, mut receive, cancel_handle }: CallStream, conn
         }
     };
 
-    let up = async {
+    let upstream = async {
         let mut buffer = vec![0; FRAME_BYTES];
         while let Ok(count @ 1..) = read.read(&mut buffer).await {
             let frame = pb::Frame { data: Bytes::copy_from_slice(&buffer[..count]), ..Default::default() };
@@ -72,6 +72,6 @@ async fn relay(CallStream { send, mut receive, cancel_handle }: CallStream, conn
         }
     };
 
-    tokio::select! { () = down => {}, () = up => {} }
+    tokio::select! { () = downstream => {}, () = upstream => {} }
     cancel_handle.cancel().await;
 }

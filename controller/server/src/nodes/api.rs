@@ -61,7 +61,7 @@ fn kind(plural: &str) -> Result<Arc<Kind>, NodeApiError> {
 
 fn parse(json: &[u8]) -> Result<Value, NodeApiError> {
     let object: Map =
-        skiff_json::from_slice(json).map_err(|e| NodeApiError::Rejected(format!("not a JSON object: {e}")))?;
+        skiff_json::from_slice(json).map_err(|error| NodeApiError::Rejected(format!("not a JSON object: {error}")))?;
     Ok(Value::Object(object))
 }
 
@@ -122,7 +122,7 @@ impl NodeClients {
             return self.renew(request).await;
         }
 
-        let token: Token = request.token.parse().map_err(|e| rejected(&e))?;
+        let token: Token = request.token.parse().map_err(|error| rejected(&error))?;
         if !*self.server.is_ready.borrow() {
             return Err(NodeApiError::Unavailable("this server is starting".into()));
         }
@@ -144,13 +144,13 @@ impl NodeClients {
                     .cluster_ca
                     .ca()
                     .sign_request(&subject, &request.signing_request)
-                    .map_err(|e| rejected(&e))?;
+                    .map_err(|error| rejected(&error))?;
             }
             Role::Server => {
                 response.ca_key = server.cluster_ca.ca().pair().key.clone();
-                response.token_key = server.files.token_key().map_err(|e| rejected(&e))?;
+                response.token_key = server.files.token_key().map_err(|error| rejected(&error))?;
                 response.sealing_keys = server.key_manager.ring.keys().text();
-                response.peers = server.store.members().into_iter().map(|m| m.peer_addr).collect();
+                response.peers = server.store.members().into_iter().map(|member| member.peer_addr).collect();
                 let described = join_check::describe_cluster(server, &request.name, &mut response).await;
                 described.map_err(|error| NodeApiError::Unavailable(format!("{error:#}")))?;
             }
@@ -162,9 +162,9 @@ impl NodeClients {
     /// Node, so the certificate is useless to anyone else.
     async fn renew(&self, request: pb::JoinRequest) -> Result<pb::JoinAnswer, NodeApiError> {
         let rejected = |reason: &dyn std::fmt::Display| NodeApiError::Rejected(reason.to_string());
-        let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|e| rejected(&e))?;
+        let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|error| rejected(&error))?;
         let node = self.registrar().find(&*kind("nodes")?, "", &request.name).await.map_err(failed)?;
-        let known_hash = node.as_ref().and_then(|n| n["metadata"]["annotations"][NODE_KEY_HASH].as_str());
+        let known_hash = node.as_ref().and_then(|node| node["metadata"]["annotations"][NODE_KEY_HASH].as_str());
         if known_hash != Some(hash.as_str()) {
             return Err(NodeApiError::Rejected(format!(
                 "the cluster has no node {:?} with this key; join it with a token (skiff token create)",
@@ -173,7 +173,8 @@ impl NodeClients {
         }
 
         let ca = self.server.cluster_ca.ca();
-        let sign = |subject: Subject| ca.sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e));
+        let sign =
+            |subject: Subject| ca.sign_request(&subject, &request.signing_request).map_err(|error| rejected(&error));
         let mut serving_certificate = String::new();
         if !request.serving_addresses.is_empty() {
             let is_own = node.is_some_and(|node| embedded_agent::is_own(&self.server.options, &node).unwrap_or(false));
@@ -221,10 +222,10 @@ impl NodeClients {
     /// A node name belongs to the first key that claims it, until the Node is deleted. The claim also applies the
     /// node's taints, because a node may not change them afterwards.
     async fn claim_name(&self, request: &pb::JoinRequest) -> Result<(), NodeApiError> {
-        let rejected = |e: &dyn std::fmt::Display| NodeApiError::Rejected(e.to_string());
-        let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|e| rejected(&e))?;
+        let rejected = |error: &dyn std::fmt::Display| NodeApiError::Rejected(error.to_string());
+        let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|error| rejected(&error))?;
         let nodes = kind("nodes")?;
-        let taints = skiff_types::taints::parse_all(&request.taints).map_err(|e| rejected(&e))?;
+        let taints = skiff_types::taints::parse_all(&request.taints).map_err(|error| rejected(&error))?;
 
         let mut annotations = json!({NODE_KEY_HASH: hash});
         if !taints.is_empty() {
@@ -331,8 +332,8 @@ impl NodeClients {
         let key = Key::new(&report.namespace, &report.name);
         let uid = report.uid.clone();
         let merge = |object: &Value| {
-            let same = object["metadata"]["uid"] == uid.as_str() && object["spec"]["nodeName"] == node.as_str();
-            same.then(|| reports::pod_status(&status, &object["status"]))
+            let is_same_pod = object["metadata"]["uid"] == uid.as_str() && object["spec"]["nodeName"] == node.as_str();
+            is_same_pod.then(|| reports::pod_status(&status, &object["status"]))
         };
         let pods = kind("pods")?;
         let written = Self::change_status(&self.node(&node), &pods, &key, merge).await;
@@ -369,7 +370,7 @@ impl NodeClients {
         for _ in 0..ATTEMPTS {
             let Some(mut object) = client.find(&volumes, "", &gone.name).await.map_err(failed)? else { return Ok(()) };
             let volume: PersistentVolume = PersistentVolume::decode_exact(object.to_string().as_bytes())
-                .map_err(|e| NodeApiError::Rejected(format!("reading the volume {:?}: {e}", gone.name)))?;
+                .map_err(|error| NodeApiError::Rejected(format!("reading the volume {:?}: {error}", gone.name)))?;
             let is_reclaimable =
                 LocalVolume::of(&volume).is_some_and(|local| local.node == node) && should_reclaim(&volume);
             if !is_reclaimable || volume.metadata.uid.as_ref() != Some(&gone.uid) {
@@ -393,7 +394,7 @@ impl NodeClients {
     }
 
     async fn do_token(self, node: String, request: pb::TokenRequest) -> Result<(String, i64), NodeApiError> {
-        let audiences: Vec<_> = Some(request.audience).filter(|a| !a.is_empty()).into_iter().collect();
+        let audiences: Vec<_> = Some(request.audience).filter(|audience| !audience.is_empty()).into_iter().collect();
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {
             "audiences": audiences,
             "expirationSeconds": request.expiration_seconds.max(600),
@@ -402,8 +403,9 @@ impl NodeClients {
         let response =
             self.node(&node).token(&request.namespace, &request.service_account, body).await.map_err(failed)?;
         let token = response["status"]["token"].as_str().unwrap_or_default().to_owned();
-        let expires = response["status"]["expirationTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
-        Ok((token, expires.map_or(0, |t| t.as_second())))
+        let expires =
+            response["status"]["expirationTimestamp"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+        Ok((token, expires.map_or(0, |time| time.as_second())))
     }
 }
 

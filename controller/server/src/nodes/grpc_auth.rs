@@ -35,8 +35,10 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
     Arc::new(move |mut request| {
         let certificate = request.extensions().get::<Option<PeerCertificate>>().cloned().flatten();
         let certificate = certificate.or_else(|| request.extensions().get::<PeerCertificate>().cloned());
-        let validity = certificate.as_ref().map_or(Ok(()), |c| cert_check::check(&view, &members, &trust, &c.der));
-        let is_known = certificate.is_some_and(|c| attach_identity(&mut request, &c.der));
+        let validity = certificate
+            .as_ref()
+            .map_or(Ok(()), |certificate| cert_check::check(&view, &members, &trust, &certificate.der));
+        let is_known = certificate.is_some_and(|certificate| attach_identity(&mut request, &certificate.der));
 
         let from = request.extensions().get::<PeerSource>();
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |source| source.network);
@@ -67,15 +69,15 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
 /// Attaches the identity from a DER certificate to the request. Returns whether it may make fleet calls.
 fn attach_identity(request: &mut Request<Body>, der: &[u8]) -> bool {
     let name = holder::node_name(der);
-    let trusted = holder::is_trusted(der);
-    let known = name.is_some() || trusted;
+    let is_trusted = holder::is_trusted(der);
+    let is_known = name.is_some() || is_trusted;
     if let Some(name) = name {
         request.extensions_mut().insert(NodeName(name));
     }
-    if trusted {
+    if is_trusted {
         request.extensions_mut().insert(Trusted);
     }
-    known
+    is_known
 }
 
 fn unauthenticated(reason: &str) -> Response<Body> {

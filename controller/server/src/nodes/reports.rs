@@ -66,19 +66,19 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
 
 /// Converts an agent's event to an Event object.
 pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
-    let time = |ms: i64| {
-        let reported_at = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0);
+    let time = |unix_ms: i64| {
+        let reported_at = Timestamp::from_millisecond(unix_ms).ok().filter(|_| unix_ms > 0);
         skiff_types::meta::format_time(reported_at.unwrap_or(now))
     };
 
-    let about_node = event.pod.is_empty();
+    let is_about_node = event.pod.is_empty();
     let (about, namespace) =
-        if about_node { (node, "default") } else { (event.pod.as_str(), event.namespace.as_str()) };
+        if is_about_node { (node, "default") } else { (event.pod.as_str(), event.namespace.as_str()) };
     let name = Some(event.name.clone()).filter(|name| !name.is_empty());
 
     let mut involved = json!({
-        "kind": if about_node { "Node" } else { "Pod" }, "name": about, "uid": event.uid, "apiVersion": "v1",
-        "namespace": if about_node { "" } else { event.namespace.as_str() },
+        "kind": if is_about_node { "Node" } else { "Pod" }, "name": about, "uid": event.uid, "apiVersion": "v1",
+        "namespace": if is_about_node { "" } else { event.namespace.as_str() },
     });
     if !event.field_path.is_empty() {
         involved["fieldPath"] = event.field_path.as_str().into();
@@ -101,8 +101,8 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
 /// Preserves `lastTransitionTime` of conditions whose status is unchanged.
 fn keep_transition_times(old: &Value, new: &mut Value) {
     for condition in new.as_array_mut().into_iter().flatten() {
-        let before = old.as_array().into_iter().flatten().find(|o| o["type"] == condition["type"]);
-        if let Some(before) = before.filter(|o| o["status"] == condition["status"]) {
+        let before = old.as_array().into_iter().flatten().find(|previous| previous["type"] == condition["type"]);
+        if let Some(before) = before.filter(|previous| previous["status"] == condition["status"]) {
             condition["lastTransitionTime"] = before["lastTransitionTime"].clone();
         }
     }

@@ -33,16 +33,16 @@ impl NodeConnector for AgentConnector {
         let calls = self.calls.clone();
         let node = node.to_owned();
         Box::pin(async move {
-            let drains = matches!(
+            let should_drain = matches!(
                 request,
                 NodeRequest::Exec { stdin: true, tty: false, .. } | NodeRequest::Attach { stdin: true, tty: false, .. }
             );
             let stream = calls.open(&node, call(request)).await;
-            let stream =
-                stream.map_err(|e| Status::service_unavailable(format!("{e}; check that its agent is running")))?;
+            let stream = stream
+                .map_err(|error| Status::service_unavailable(format!("{error}; check that its agent is running")))?;
 
             let (ours, theirs) = NodeStream::pair();
-            tokio::spawn(relay(stream, theirs, drains));
+            tokio::spawn(relay(stream, theirs, should_drain));
             Ok(ours)
         })
     }
@@ -51,30 +51,30 @@ impl NodeConnector for AgentConnector {
 /// Relays frames in both directions independently, so that a full queue in one cannot block the other. Returns when the
 /// node's side is closed and flushed, or when the client disconnects, in which case the node is notified.
 ///
-/// With `drains`, the client's remaining input is delivered first, followed by frames that close stdin and stdout.
-/// Older agents ignore the second.
-async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
+/// With `should_drain`, the client's remaining input is delivered first, followed by frames that close stdin and
+/// stdout. Older agents ignore the second.
+async fn relay(stream: CallStream, client: NodeStream, should_drain: bool) {
     let CallStream { send: to_node, receive: mut from_node, cancel_handle } = stream;
     let NodeStream { send: to_client, receive: mut from_client } = client;
 
-    let down = async {
+    let downstream = async {
         while let Some(frame) = from_node.recv().await {
             let frame = Frame { channel: frame.channel as u8, data: frame.data };
-            if to_client.send(frame).await.is_err() && !drains {
+            if to_client.send(frame).await.is_err() && !should_drain {
                 return false;
             }
         }
         true
     };
 
-    let up = async {
+    let upstream = async {
         while let Some(frame) = from_client.recv().await {
             let frame = pb::Frame { id: String::new(), channel: frame.channel.into(), data: frame.data };
             if to_node.send(frame).await.is_err() {
                 break;
             }
         }
-        for closed in [channel::STDIN, channel::STDOUT].into_iter().filter(|_| drains) {
+        for closed in [channel::STDIN, channel::STDOUT].into_iter().filter(|_| should_drain) {
             to_client.closed().await;
             let _ = to_node
                 .send(pb::Frame { id: String::new(), channel: channel::CLOSE.into(), data: vec![closed].into() })
@@ -86,7 +86,7 @@ async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
 
     let gone = async {
         to_client.closed().await;
-        if drains {
+        if should_drain {
             tokio::time::sleep(DRAIN_MIN).await;
             if let Ok(_slot) = DRAINS.try_acquire() {
                 tokio::time::sleep(DRAIN_MAX - DRAIN_MIN).await;
@@ -95,8 +95,8 @@ async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
     };
 
     let ended = tokio::select! {
-        ended = down => ended,
-        () = up => false,
+        ended = downstream => ended,
+        () = upstream => false,
         () = gone => false,
     };
     if !ended {
@@ -127,9 +127,9 @@ fn call(request: NodeRequest) -> pb::call::Kind {
             follow: options.follow,
             previous: options.previous,
             timestamps: options.timestamps,
-            tail_lines: options.tail_lines.map_or(-1, |n| n as i64),
-            since_time: options.since.map(|t| t.to_string()).unwrap_or_default(),
-            limit_bytes: options.limit_bytes.map_or(0, |n| n as i64),
+            tail_lines: options.tail_lines.map_or(-1, |lines| lines as i64),
+            since_time: options.since.map(|time| time.to_string()).unwrap_or_default(),
+            limit_bytes: options.limit_bytes.map_or(0, |bytes| bytes as i64),
         }),
         NodeRequest::Exec { target, command, tty, stdin, stdout, stderr } => {
             Kind::Exec(exec(target, command, tty, (stdin, stdout, stderr)))

@@ -80,7 +80,9 @@ impl Placer {
             self.scheduler.reset(&self.leading.view.read());
         } else if !pending.changes.is_empty() {
             let view = self.leading.view.read();
-            pending.changes.iter().for_each(|changes| self.scheduler.update(&view, changes));
+            for changes in pending.changes.iter() {
+                self.scheduler.update(&view, changes);
+            }
         }
 
         let outside = self.leading.api.outside();
@@ -88,7 +90,9 @@ impl Placer {
         let decisions = self.scheduler.place(elapsed, limit, &mut || outside.random());
         // Pods are placed in batches, so each counts with the mean.
         let mean = begun.elapsed().div_f64(decisions.len().max(1) as f64);
-        decisions.iter().for_each(|_| ALGORITHM.observe(&[], mean));
+        for _ in &decisions {
+            ALGORITHM.observe(&[], mean);
+        }
 
         self.releasing.retain(|(_, writes)| writes.strong_count() > 0);
         decisions.into_iter().filter_map(|decision| self.placement(decision, elapsed)).collect()
@@ -200,13 +204,13 @@ impl Placement {
     }
 }
 
-fn note(pod: &Key, uid: &str, warning: bool, reason: &'static str, message: String) -> EventNote {
+fn note(pod: &Key, uid: &str, is_warning: bool, reason: &'static str, message: String) -> EventNote {
     EventNote {
         resource: Resource::new("", "v1", "pods"),
         kind: "Pod".into(),
         key: pod.clone(),
         uid: uid.to_owned(),
-        warning,
+        warning: is_warning,
         reason,
         message,
     }
@@ -221,7 +225,7 @@ async fn mark_unschedulable(
     node: Option<&str>,
 ) -> Result<(), Status> {
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
-    let generation = leading.view.read().pods.get(pod).and_then(|p| p.generation);
+    let generation = leading.view.read().pods.get(pod).and_then(|pod| pod.generation);
     let condition = json!({"type": "PodScheduled", "observedGeneration": generation, "status": "False", "reason": "Unschedulable", "message": message,
         "lastProbeTime": null, "lastTransitionTime": skiff_types::meta::format_time(leading.api.outside().now())});
     // Null clears an earlier nomination.
@@ -234,7 +238,7 @@ async fn preempt(
     leading: &LeaderContext,
     client: &Client,
     (pod, uid): (&Key, &str),
-    by: &str,
+    reporter: &str,
     node: &str,
 ) -> Result<(), Status> {
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
@@ -255,7 +259,7 @@ async fn preempt(
         Err(status) if matches!(status.reason.as_str(), "NotFound" | "Conflict") => Ok(()),
         Err(status) => Err(status),
         Ok(_) => {
-            let message = format!("Preempted by pod {by} on node {node}");
+            let message = format!("Preempted by pod {reporter} on node {node}");
             leading.events.record(client, &note(pod, uid, false, "Preempted", message), "default-scheduler").await;
             Ok(())
         }
@@ -326,8 +330,8 @@ async fn write(
         Decision::Failed { pod, uid, message } => note(pod, uid, true, "FailedScheduling", message.clone()),
         Decision::Preempt { pod, uid, node, victims, message } => {
             mark_unschedulable(leading, client, (pod, uid), message, Some(node)).await?;
-            for (victim, of) in victims {
-                preempt(leading, client, (victim, of), uid, node).await?;
+            for (victim, victim_uid) in victims {
+                preempt(leading, client, (victim, victim_uid), uid, node).await?;
             }
             note(pod, uid, true, "FailedScheduling", message.clone())
         }

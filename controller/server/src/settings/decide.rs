@@ -75,18 +75,18 @@ pub fn agree(left: &Values, right: &Values, flags: &Flags) -> bool {
 pub fn conflicts(record: &Record, flags: &Flags) -> Vec<String> {
     let conflict = |setting: &Setting| {
         let cluster = &record.get(setting.flag)?.values;
-        let given = setting.of(&flags.given);
-        if flags.is_same(setting, given, cluster) {
+        let flag_values = setting.of(&flags.given);
+        if flags.is_same(setting, flag_values, cluster) {
             return None;
         }
 
         let cluster = flags.describe(setting, cluster);
-        if given.is_empty() {
+        if flag_values.is_empty() {
             return (setting.syntax == Syntax::File).then(|| missing_file(&cluster));
         }
-        let given = flags.describe(setting, given);
+        let described = flags.describe(setting, flag_values);
         Some(format!(
-            "the cluster has {cluster}, but this server has {given}: omit the flag to adopt the cluster's value"
+            "the cluster has {cluster}, but this server has {described}: omit the flag to adopt the cluster's value"
         ))
     };
     SETTINGS.iter().filter_map(conflict).collect()
@@ -102,17 +102,17 @@ pub fn differences(record: &Record, running: &Values, flags: &Flags) -> Vec<Stri
     let difference = |setting: &Setting| {
         let values = &record.get(setting.flag)?.values;
         let cluster = flags.describe(setting, values);
-        let given = setting.of(&flags.given);
+        let flag_values = setting.of(&flags.given);
 
         if setting.flag != VIRTUAL_IP && !flags.is_same(setting, setting.of(running), setting.of(&wanted)) {
             Some(format!("the cluster now has {cluster}: restart this server to apply it"))
-        } else if flags.is_same(setting, given, values) {
+        } else if flags.is_same(setting, flag_values, values) {
             None
-        } else if given.is_empty() {
+        } else if flag_values.is_empty() {
             (setting.syntax == Syntax::File).then(|| missing_file(&cluster))
         } else {
-            let given = flags.describe(setting, given);
-            Some(format!("{given} is ignored, because another server has set {cluster}: remove or update the flag"))
+            let described = flags.describe(setting, flag_values);
+            Some(format!("{described} is ignored, because another server has set {cluster}: remove or update the flag"))
         }
     };
     SETTINGS.iter().filter_map(difference).collect()

@@ -38,9 +38,10 @@ fn stranded_node(mut nodes: Vec<Value>, old: Option<Vec<Cidr>>, new: &[Cidr]) ->
         nodes.truncate(1);
     }
 
-    let covers =
-        |all: &[Cidr], own: &Cidr| all.iter().any(|range| range.contains(own.base()) && range.contains(own.last()));
-    let is_lost = |own: &Cidr| old.as_ref().is_none_or(|old| covers(old, own)) && !covers(new, own);
+    let covers = |ranges: &[Cidr], subnet: &Cidr| {
+        ranges.iter().any(|range| range.contains(subnet.base()) && range.contains(subnet.last()))
+    };
+    let is_lost = |subnet: &Cidr| old.as_ref().is_none_or(|old| covers(old, subnet)) && !covers(new, subnet);
     nodes.iter().find_map(|node| {
         let range = ranges_in(node, "podCIDRs").into_iter().find(is_lost)?;
         Some(format!("node {} has the pod range {range}. List the new range beside the current one", meta::name(node)))

@@ -9,10 +9,10 @@ pub fn open(server: &ServerState) -> anyhow::Result<()> {
     let options = &server.options;
     let store = server.store.clone();
     let Some(open_firewall) = options.host.open_firewall else { return Ok(()) };
-    let own = options.advertise;
+    let own_address = options.advertise;
     let peers = move || {
         let members = store.members().into_iter().filter_map(|member| member.peer_addr.parse::<SocketAddr>().ok());
-        Some(members.map(|address| address.ip()).filter(|ip| *ip != own && !ip.is_loopback()).collect())
+        Some(members.map(|address| address.ip()).filter(|ip| *ip != own_address && !ip.is_loopback()).collect())
     };
     open_firewall([options.listen.port(), options.peer_port], Box::new(peers))
 }

@@ -88,7 +88,7 @@ impl Rotation {
 
     /// Returns short hashes of the old and new CA, for display.
     pub fn names(&self) -> (String, String) {
-        let short = |pem: &str| hash(pem).map_or_else(|e| e.to_string(), |h| h[..16].to_owned());
+        let short = |pem: &str| hash(pem).map_or_else(|error| error.to_string(), |digest| digest[..16].to_owned());
         (short(&self.old), short(&self.new))
     }
 }
@@ -102,11 +102,11 @@ pub fn waiting(
     bundle: &str,
     maps: &[(String, Option<String>)],
 ) -> Vec<String> {
-    let behind = |at: &Option<String>| at.as_deref() != Some(wanted);
-    let servers = servers.iter().filter(|(_, at)| behind(at));
+    let is_behind = |at: &Option<String>| at.as_deref() != Some(wanted);
+    let servers = servers.iter().filter(|(_, at)| is_behind(at));
     let servers = servers.map(|(name, _)| format!("server {name} (start it, or remove it: skiff member rm {name})"));
 
-    let nodes = nodes.iter().filter(|(_, at)| behind(at));
+    let nodes = nodes.iter().filter(|(_, at)| is_behind(at));
     let nodes =
         nodes.map(|(name, _)| format!("node {name} (start its agent, or remove it: kubectl delete node {name})"));
 

@@ -64,9 +64,9 @@ pub struct KeyRecords {
 }
 
 impl KeyRecords {
-    /// Returns the prefixes that any server encrypts, including the caller's (`own`), which may be unreported.
-    pub fn prefixes(&self, own: &[String]) -> Vec<String> {
-        let named = self.servers.values().flat_map(|held| &held.prefixes).chain(own);
+    /// Returns the prefixes that any server encrypts, including the caller's (`own_prefixes`), which may be unreported.
+    pub fn prefixes(&self, own_prefixes: &[String]) -> Vec<String> {
+        let named = self.servers.values().flat_map(|held| &held.prefixes).chain(own_prefixes);
         named.cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
@@ -102,6 +102,8 @@ pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
 
 fn parse<T: serde::de::DeserializeOwned>(key: &str, value: &[u8]) -> Option<T> {
     skiff_json::from_slice(value)
-        .inspect_err(|e| tracing::error!("cannot parse {key} in the store; another version may have written it: {e}"))
+        .inspect_err(|error| {
+            tracing::error!("cannot parse {key} in the store; another version may have written it: {error}")
+        })
         .ok()
 }

@@ -118,13 +118,18 @@ impl ServerState {
 
     /// Returns every server's API address.
     pub(crate) fn servers(&self) -> Vec<String> {
-        self.store.members().into_iter().map(|m| m.client_addr).filter(|a| !a.is_empty()).collect()
+        self.store
+            .members()
+            .into_iter()
+            .map(|member| member.client_addr)
+            .filter(|address| !address.is_empty())
+            .collect()
     }
 }
 
 /// Builds the certificate, key and CA bundle for store peers.
-pub(crate) fn peer_pem(bundle: &str, own: skiff_identity::CertPair) -> PeerPem {
-    PeerPem { ca: bundle.to_owned(), certificate: own.certificate, key: own.key }
+pub(crate) fn peer_pem(bundle: &str, certificate: skiff_identity::CertPair) -> PeerPem {
+    PeerPem { ca: bundle.to_owned(), certificate: certificate.certificate, key: certificate.key }
 }
 
 /// Writes the admin kubeconfig, readable by root only.

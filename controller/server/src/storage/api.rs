@@ -115,9 +115,10 @@ async fn enable(
 
     let mut live = machines::node_names(server);
     live.retain(|node| machines::is_live(server, node));
-    let all = try_join_all(live.into_iter().map(|node| machines::survey(server, Machine { node, disk: None }))).await?;
+    let candidates =
+        try_join_all(live.into_iter().map(|node| machines::survey(server, Machine { node, disk: None }))).await?;
 
-    if let Some(mut spec) = edit::recover(current, &all)? {
+    if let Some(mut spec) = edit::recover(current, &candidates)? {
         edit::repeat(&mut spec, &named, size_bytes, image)?;
         return Ok((spec, false));
     }
@@ -128,7 +129,7 @@ async fn enable(
     );
     check_ports(server)?;
     let candidates = match named.is_empty() {
-        true => edit::choose(all),
+        true => edit::choose(candidates),
         false => try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?,
     };
     Ok((edit::create(&candidates, size_bytes, image.unwrap_or_default())?, true))

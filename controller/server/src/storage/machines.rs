@@ -81,8 +81,8 @@ pub async fn survey(server: &ServerState, machine: Machine) -> Result<Candidate>
     let survey = call(server, node, "survey", &json!(machine.disk)).await?;
 
     let before = UNIX_EPOCH.elapsed()?.as_secs_f64();
-    let theirs: f64 = call(server, node, "clock", &Value::Null).await?;
+    let node_time: f64 = call(server, node, "clock", &Value::Null).await?;
     let after = UNIX_EPOCH.elapsed()?.as_secs_f64();
 
-    Ok(Candidate { machine, survey, skew_seconds: (before - theirs).max(theirs - after).max(0.0) })
+    Ok(Candidate { machine, survey, skew_seconds: (before - node_time).max(node_time - after).max(0.0) })
 }

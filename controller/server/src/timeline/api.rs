@@ -82,13 +82,14 @@ impl ExtraService for TimelineService {
 }
 
 async fn timeline(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
-    let Query(filter) = Query::try_from_uri(uri).map_err(|e| Status::bad_request(e.body_text()))?;
+    let Query(filter) = Query::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?;
     let mut reader = ReportReader { server, filter, may, has_unstored_rates: false };
     if !reader.filter.watch {
         return Ok(Json(reader.read().await?).into_response());
     }
 
-    let changes = stored::watch(&reader.server).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+    let changes =
+        stored::watch(&reader.server).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
     let first = reader.read().await?;
     let later = stream::unfold((reader, changes), |(mut reader, mut changes)| async move {
         Some((reader.next_change(&mut changes).await?, (reader, changes)))
@@ -127,10 +128,11 @@ impl ReportReader {
         let server = &self.server;
         let may = &self.may;
         let namespace = self.filter.namespace.as_str();
-        let only = Some(namespace).filter(|namespace| !namespace.is_empty());
+        let only_namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
 
         if !may(list("", "pods", namespace)).await {
-            let scope = only.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
+            let scope =
+                only_namespace.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
             let message = format!("the timeline requires permission to list pods in {scope}");
             return Err(Status::forbidden("", "", "", &message));
         }
@@ -139,8 +141,9 @@ impl ReportReader {
         // The rates are those of the whole cluster.
         let has_traffic_access = may(list("networking.k8s.io", "ingresses", "")).await;
 
-        let (revision, found) =
-            stored::read(server, self.filter.after).await.map_err(|e| Status::service_unavailable(e.to_string()))?;
+        let (revision, found) = stored::read(server, self.filter.after)
+            .await
+            .map_err(|error| Status::service_unavailable(error.to_string()))?;
         let mut report = Report { now_ms: now_ms(), revision, has_traffic_access, incidents: Vec::new() };
         for (changed, mut incident) in found.into_iter().rev() {
             if !has_traffic_access {
@@ -149,7 +152,7 @@ impl ReportReader {
                 stored::with_traffic(server, |traffic| incident.update_traffic(traffic, report.now_ms));
                 report.revision = report.revision.min(changed - 1);
             }
-            report.incidents.extend(incident.restricted(only, may_list_nodes));
+            report.incidents.extend(incident.restricted(only_namespace, may_list_nodes));
         }
 
         self.filter.after = report.revision;

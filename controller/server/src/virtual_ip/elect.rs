@@ -22,18 +22,18 @@ pub fn rank(serves_sites: bool, has_quorum: bool) -> u32 {
     1 + 2 * u32::from(serves_sites) + u32::from(has_quorum)
 }
 
-pub fn decide(id: MemberId, own: &VirtualIpClaim, others: &Claims) -> Step {
-    let mut better = others.iter().filter(|(other, claim)| (claim.rank, **other) > (own.rank, id));
-    if own.holds {
+pub fn decide(id: MemberId, own_claim: &VirtualIpClaim, others: &Claims) -> Step {
+    let mut better = others.iter().filter(|(other, claim)| (claim.rank, **other) > (own_claim.rank, id));
+    if own_claim.holds {
         return if better.any(|(_, claim)| claim.holds) { Step::StandBy } else { Step::Keep };
     }
-    if own.rank == 0 || better.next().is_some() {
+    if own_claim.rank == 0 || better.next().is_some() {
         return Step::StandBy;
     }
 
     match others.values().filter(|claim| claim.holds).map(|claim| claim.rank).max() {
         Some(0) => Step::TakeOver,
-        Some(rank) if rank < own.rank => Step::Preempt,
+        Some(rank) if rank < own_claim.rank => Step::Preempt,
         Some(_) => Step::StandBy,
         None if others.values().any(|claim| claim.sees_holder) => Step::StandBy,
         None => Step::TakeVacant,

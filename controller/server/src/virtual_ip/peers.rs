@@ -44,7 +44,9 @@ async fn poll(server: Arc<ServerState>, id: MemberId, api: String) -> TaskResult
         let mut client = grpc::client(grpc::with_trust(&api, server.cluster_ca.trust(), Some(&server.own))?);
         while let Ok(Ok(progress)) = timeout(REQUEST_TIMEOUT, client.member_progress(pb::MembersRequest {})).await {
             let claim = progress.into_inner().virtual_ip.unwrap_or_default();
-            server.virtual_ip.received.send_modify(|all| drop(all.insert(id, (Instant::now(), claim))));
+            server.virtual_ip.received.send_modify(|claims| {
+                claims.insert(id, (Instant::now(), claim));
+            });
             sleep(INTERVAL).await;
         }
         sleep(INTERVAL * 2).await;

@@ -78,11 +78,11 @@ fn check_objects(server: &ServerState, ip: IpAddr) -> anyhow::Result<()> {
     let view = server.view.read();
     for (key, node) in view.nodes.iter() {
         let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        ensure!(!addresses.any(|own| own.address.parse() == Ok(ip)), "it is already in use by the node {}", key.name);
+        ensure!(!addresses.any(|used| used.address.parse() == Ok(ip)), "it is already in use by the node {}", key.name);
     }
     for (key, service) in view.services.iter() {
         let mut addresses = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-        ensure!(!addresses.any(|own| own.parse() == Ok(ip)), "it is already in use by the Service {key}");
+        ensure!(!addresses.any(|used| used.parse() == Ok(ip)), "it is already in use by the Service {key}");
     }
     Ok(())
 }

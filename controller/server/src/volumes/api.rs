@@ -110,9 +110,9 @@ fn describe(view: &View, names: &[String], to: &str) -> anyhow::Result<Move> {
         ensure!(*from.get_or_insert(local.node) == local.node, "the volumes are on different nodes");
 
         let directories = view.persistent_volumes.values().filter_map(|other| LocalVolume::of(other));
-        let same =
+        let is_same =
             directories.filter(|other| other.directory == local.directory && [local.node, to].contains(&other.node));
-        ensure!(same.count() == 1, "another PersistentVolume also has the directory {}", local.directory);
+        ensure!(is_same.count() == 1, "another PersistentVolume also has the directory {}", local.directory);
 
         // A released volume still names its former claim, whose name may be in use again.
         let is_released = volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Released"));

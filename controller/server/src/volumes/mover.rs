@@ -255,7 +255,7 @@ impl Mover {
         .await
     }
 
-    async fn record_event(&self, warning: bool, reason: &'static str, message: String) {
+    async fn record_event(&self, is_warning: bool, reason: &'static str, message: String) {
         let resource = Resource::new("", "v1", "persistentvolumeclaims");
         let view = self.leader.leading.view.read();
 
@@ -268,7 +268,7 @@ impl Mover {
                 kind,
                 key,
                 uid: claim.uid.clone(),
-                warning,
+                warning: is_warning,
                 reason,
                 message: message.clone(),
             };
@@ -278,16 +278,16 @@ impl Mover {
 }
 
 /// Evicts the pods of a move's volumes, within their disruption budgets.
-pub async fn evict_pods(client: &Client, view: &View, moving: &Move, dry_run: bool) -> TaskResult {
+pub async fn evict_pods(client: &Client, view: &View, moving: &Move, is_dry_run: bool) -> TaskResult {
     for (key, pod) in stored::pods(view, moving).into_iter().filter(|(_, pod)| !pod.is_deleting()) {
         ensure!(
             pod.identity.controller().is_some(),
             "the pod {key} has no controller that would start it again; delete it first, and create it after the move"
         );
 
-        let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run, ..Default::default() };
+        let options = DeleteOptions { uid: Some(pod.identity.uid.clone()), dry_run: is_dry_run, ..Default::default() };
         match client.evict(&key.namespace, &key.name, &options).await {
-            Ok(()) if !dry_run => tracing::info!(pod = %key, "evicted the pod to move its volume"),
+            Ok(()) if !is_dry_run => tracing::info!(pod = %key, "evicted the pod to move its volume"),
             Err(status) if !matches!(status.code, 404 | 409) => {
                 return Err(anyhow!("the pod {key} cannot be stopped: {}", status.message));
             }

@@ -74,7 +74,7 @@ impl RotationHandler {
         let found = self.store.range(request).await.map_err(failed)?.kvs.into_iter().next();
         let Some(found) = found else { return Ok((None, 0)) };
         let rotation =
-            skiff_json::from_slice(&found.value).map_err(|e| rejected(format!("{STEP} in the store: {e}")))?;
+            skiff_json::from_slice(&found.value).map_err(|error| rejected(format!("{STEP} in the store: {error}")))?;
         Ok((Some(rotation), found.mod_revision))
     }
 

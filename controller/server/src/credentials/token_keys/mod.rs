@@ -157,7 +157,8 @@ async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyho
 pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     let method = request.method().as_str();
     let step = request.uri().path().trim_start_matches(PATH);
-    let failed = |error: anyhow::Error| error.downcast().unwrap_or_else(|e| Status::internal_error(format!("{e:#}")));
+    let failed =
+        |error: anyhow::Error| error.downcast().unwrap_or_else(|error| Status::internal_error(format!("{error:#}")));
     Ok(axum::Json(perform(&server, method, step).await.map_err(failed)?).into_response())
 }
 
