@@ -19,10 +19,15 @@ const ADD_BUCKET: &str = "copy backups to a bucket with `skiff install server --
 
 /// `status.now` is the current time.
 pub fn problems(status: &ClusterStatus) -> Vec<Problem> {
-    let of_servers = status.servers.iter().filter_map(|server| of_server(status, server).or_else(|| of_images(server)));
+    let of_servers =
+        status.servers.iter().filter_map(|server| server_problem(status, server).or_else(|| image_problem(server)));
     let wanted = status.data.iter().filter(|item| !item.is_excluded && !item.is_ephemeral);
-    let damaged = status.servers.iter().filter_map(|server| of_losses(status, server));
-    of_servers.chain(damaged).chain(of_objects(status)).chain(wanted.filter_map(|item| of_data(status, item))).collect()
+    let damaged = status.servers.iter().filter_map(|server| loss_problem(status, server));
+    of_servers
+        .chain(damaged)
+        .chain(object_problem(status))
+        .chain(wanted.filter_map(|item| data_problem(status, item)))
+        .collect()
 }
 
 /// The backups of a server, or those of the cluster for an empty name.
@@ -30,7 +35,7 @@ fn backups(server: &str) -> Subject {
     Subject::new(SubjectKind::Backups, "", server)
 }
 
-fn of_server(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
+fn server_problem(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     let name = &server.server;
     // An older release has one error for itself and its volumes.
     let legacy = server.error.clone().filter(|_| server.scope.is_none());
@@ -53,7 +58,7 @@ fn of_server(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     Some(Problem { cause: Some(Subject::machine(name)), ..problem.with_evidence(last) })
 }
 
-fn of_losses(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
+fn loss_problem(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     let recent = server.losses.iter().filter(|loss| status.now.duration_since(loss.found) < LOSS_REPORTED_FOR);
     let since = recent.clone().map(|loss| loss.found).min()?;
     let evidence = recent.take(LOSSES_LISTED_MAX).map(|loss| {
@@ -74,7 +79,7 @@ fn of_losses(status: &ClusterStatus, server: &ServerStatus) -> Option<Problem> {
     Some(problem.with_evidence(evidence))
 }
 
-fn of_images(server: &ServerStatus) -> Option<Problem> {
+fn image_problem(server: &ServerStatus) -> Option<Problem> {
     let failure = server.failed_copies.get(IMAGES)?;
     let name = &server.server;
 
@@ -84,7 +89,7 @@ fn of_images(server: &ServerStatus) -> Option<Problem> {
     Some(problem.with_evidence([failure.message.clone()]))
 }
 
-fn of_objects(status: &ClusterStatus) -> Option<Problem> {
+fn object_problem(status: &ClusterStatus) -> Option<Problem> {
     let mut exports = status.exports.0.get(OBJECTS).into_iter().flatten().filter(|copy| is_recent(status, copy));
     let is_on_a_server =
         |copy: &GoodCopy| status.servers.iter().any(|known| copy.machine.as_ref() == Some(&known.server));
@@ -121,7 +126,7 @@ struct Data<'a> {
     servers: Vec<&'a ServerStatus>,
 }
 
-fn of_data(status: &ClusterStatus, item: &DataItem) -> Option<Problem> {
+fn data_problem(status: &ClusterStatus, item: &DataItem) -> Option<Problem> {
     let mut copies: Vec<_> = status.exports.0.get(&item.id).cloned().unwrap_or_default();
     let mut servers = Vec::new();
     for server in &status.servers {
@@ -228,7 +233,7 @@ impl Data<'_> {
             return Some(self.unprotected(ADD_VOLUMES).with_evidence([evidence]));
         }
 
-        let faults: Option<Vec<_>> = self.servers.iter().map(|server| of_server(self.status, server)).collect();
+        let faults: Option<Vec<_>> = self.servers.iter().map(|server| server_problem(self.status, server)).collect();
         Some(match faults.as_deref() {
             Some([fault, ..]) => {
                 let problem = self.problem(Kind::NotBackedUp, self.item.since, "is in no backup", &fault.next_step);

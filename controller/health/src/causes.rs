@@ -23,7 +23,9 @@ pub(crate) fn link(findings: &mut Findings<'_>) -> Vec<Problem> {
         }
     }
 
-    problems.iter_mut().for_each(|problem| keep_cause(problem, findings));
+    for problem in problems.iter_mut() {
+        keep_cause(problem, findings);
+    }
 
     // The cluster and a machine have unrelated problems, so a chain ends there.
     let links =
@@ -76,10 +78,12 @@ fn likely_cause(problem: &Problem, findings: &Findings<'_>) -> Option<Subject> {
         SubjectKind::Task => {
             let machine = problem.subject.name.split('/').next()?;
             let backups = Subject::new(SubjectKind::Backups, "", machine);
-            let of_backups = problem.subject.name.ends_with("/backups") && findings.is_troubled(&backups);
+            let is_about_backups = problem.subject.name.ends_with("/backups") && findings.is_troubled(&backups);
 
-            let own = broken_machine(machine).or(of_backups.then_some(backups));
-            own.or(quorum.map(|quorum| quorum.subject.clone())).or_else(|| findings.machine_broken_before(soon_after))
+            let direct_cause = broken_machine(machine).or(is_about_backups.then_some(backups));
+            direct_cause
+                .or(quorum.map(|quorum| quorum.subject.clone()))
+                .or_else(|| findings.machine_broken_before(soon_after))
         }
         SubjectKind::Backups => {
             broken_machine(&problem.subject.name).or_else(|| first_failing_backups(problem, findings))

@@ -42,18 +42,22 @@ pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
     let of_servers = seen.server_reports().map(|(name, health)| (name, &health.disks));
     for (name, disks) in seen.node_reports().map(|(name, health)| (name, &health.disks)).chain(of_servers) {
         for disk in disks {
-            let problems = [of_fault(seen, name, disk), of_space(seen, name, disk)];
-            problems.into_iter().flatten().for_each(|problem| findings.add(problem));
+            let problems = [fault_problem(seen, name, disk), space_problem(seen, name, disk)];
+            for problem in problems.into_iter().flatten() {
+                findings.add(problem);
+            }
         }
     }
 
     for (key, _) in seen.view.nodes.iter() {
-        of_pressure(seen, &key.name).into_iter().for_each(|problem| findings.add(problem));
+        if let Some(problem) = pressure_problem(seen, &key.name) {
+            findings.add(problem);
+        }
     }
-    of_volumes(seen, findings);
+    check_volumes(seen, findings);
 }
 
-fn of_fault(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
+fn fault_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
     let state = match disk.fault? {
         DiskFault::Stalled => "completes no writes",
         DiskFault::Slow => "is busy, but completes only a few writes",
@@ -70,7 +74,7 @@ fn has_pressure(seen: &Observations, name: &str) -> bool {
     node.and_then(|node| condition(node, "DiskPressure")).is_some_and(|pressure| pressure.status == "True")
 }
 
-fn of_space(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
+fn space_problem(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Problem> {
     let Shortage { is_full, severity, state } = shortage(&disk.space)?;
     let kind = if is_full { Kind::DiskFull } else { Kind::DiskFilling };
     let summary = format!("the disk of {} on {name} {state}", disk.path.display());
@@ -87,7 +91,7 @@ fn of_space(seen: &Observations, name: &str, disk: &DiskHealth) -> Option<Proble
 
 /// The condition outlasts the shortage by some minutes, and an agent may have stricter thresholds or be too old to
 /// report its disk.
-fn of_pressure(seen: &Observations, name: &str) -> Option<Problem> {
+fn pressure_problem(seen: &Observations, name: &str) -> Option<Problem> {
     if !has_pressure(seen, name) {
         return None;
     }
@@ -103,7 +107,7 @@ fn of_pressure(seen: &Observations, name: &str) -> Option<Problem> {
     Some(Problem::new(Kind::DiskFull, subject, severity, began, summary, next_step))
 }
 
-fn of_volumes(seen: &Observations, findings: &mut Findings<'_>) {
+fn check_volumes(seen: &Observations, findings: &mut Findings<'_>) {
     for (node, report) in seen.node_reports() {
         for volume in &report.volumes {
             let Some(Shortage { is_full, severity, state }) = shortage(&volume.space) else { continue };

@@ -49,14 +49,14 @@ pub(crate) fn sites<'r, 'o>(
         let of_template = containers.flat_map(|container| container.ports.iter().flatten());
 
         let staying = group.pods.iter().copied().filter(|pod| !pod.is_finished() && !pod.is_deleting());
-        let ports: BTreeSet<_> = of_template.chain(staying.flat_map(declared)).filter_map(HostPort::of).collect();
+        let ports: BTreeSet<_> = of_template.chain(staying.flat_map(declared_ports)).filter_map(HostPort::of).collect();
         sites.extend(ports.into_iter().map(|port| site(seen, group, port, checks)));
     }
     sites
 }
 
 /// Of the init containers, only sidecars keep running.
-fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+fn declared_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     let sidecars = pod.spec.init_containers.iter().filter(|init| init.restart_policy.as_deref() == Some("Always"));
     pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports)
 }
@@ -104,7 +104,7 @@ fn site<'r, 'o>(
 }
 
 fn endpoint<'o>(pod: &'o Pod, port: HostPort<'_>, checks: &PortChecks<'_>) -> Option<Endpoint<'o>> {
-    let target = declared(pod).find(|declared| HostPort::of(declared).is_some_and(|other| other == port))?;
+    let target = declared_ports(pod).find(|declared| HostPort::of(declared).is_some_and(|other| other == port))?;
     let mut endpoint = checks.endpoint(pod, port.protocol, target.container_port);
 
     // The only client is the pod's own node, which no policy restricts.

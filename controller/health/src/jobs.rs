@@ -11,11 +11,11 @@ const ONE_OFF_LABEL: &str = "compose.skiff.dev/one-off";
 const FIRST_POD: SignedDuration = SignedDuration::from_secs(30);
 
 pub(crate) fn evaluate(seen: &Observations, findings: &mut Findings<'_>) {
-    of_jobs(seen, findings);
-    of_cron_jobs(seen, findings);
+    check_jobs(seen, findings);
+    check_cron_jobs(seen, findings);
 }
 
-fn of_jobs(seen: &Observations, findings: &mut Findings<'_>) {
+fn check_jobs(seen: &Observations, findings: &mut Findings<'_>) {
     for (key, job) in seen.view.jobs.iter().filter(|(key, _)| !seen.is_terminating(&key.namespace)) {
         // Whoever runs `skiff compose run` sees its result.
         if job.identity.deleting || job.labels.contains_key(ONE_OFF_LABEL) {
@@ -24,13 +24,13 @@ fn of_jobs(seen: &Observations, findings: &mut Findings<'_>) {
 
         // Decoding every Job in every round would cost more than all other checks.
         let json = job.json();
-        let has = |condition: &str| {
+        let has_condition = |condition: &str| {
             str::from_utf8(&json).is_ok_and(|json| json.contains(&format!(r#""type":"{condition}""#)))
         };
         let is_final = job.identity.controller().is_none();
-        let fault = match has("Failed") {
+        let fault = match has_condition("Failed") {
             true => is_final.then(|| failure(job.read())).flatten(),
-            false if has("Complete") || seen.view.pods_of(&job.identity.uid).next().is_some() => None,
+            false if has_condition("Complete") || seen.view.pods_of(&job.identity.uid).next().is_some() => None,
             false => without_pods(&job.read(), seen.now),
         };
         let Some(Fault { since, state, evidence }) = fault else { continue };
@@ -72,7 +72,7 @@ fn without_pods(job: &Job, now: Timestamp) -> Option<Fault> {
     is_stuck.then_some(Fault { since: Some(since), state: "cannot create its pods", evidence: None })
 }
 
-fn of_cron_jobs(seen: &Observations, findings: &mut Findings<'_>) {
+fn check_cron_jobs(seen: &Observations, findings: &mut Findings<'_>) {
     for (key, cron_job) in seen.view.cron_jobs.iter().filter(|(key, _)| !seen.is_terminating(&key.namespace)) {
         let Some(status) = &cron_job.status else { continue };
         let Some(scheduled) = status.last_schedule_time.as_ref().map(|time| time.0) else { continue };

@@ -61,7 +61,7 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     sites.evaluate(&host_sites, &mut report, &mut findings);
 
     jobs::evaluate(seen, &mut findings);
-    for problem in of_backups(seen).into_iter().chain(of_tasks(seen)) {
+    for problem in backup_problems(seen).into_iter().chain(task_problems(seen)) {
         findings.add(problem);
     }
 
@@ -69,7 +69,7 @@ pub fn evaluate(seen: &Observations, memory: &Memory) -> (Report, Memory) {
     (report.with_verdict(), findings.after)
 }
 
-fn of_backups(seen: &Observations) -> Vec<Problem> {
+fn backup_problems(seen: &Observations) -> Vec<Problem> {
     let Some(status) = &seen.backups else {
         let subject = Subject::new(SubjectKind::Backups, "", "");
         let summary = "the state of backups could not be read";
@@ -85,7 +85,7 @@ fn of_backups(seen: &Observations) -> Vec<Problem> {
     backups::problems(status)
 }
 
-fn of_tasks(seen: &Observations) -> impl Iterator<Item = Problem> {
+fn task_problems(seen: &Observations) -> impl Iterator<Item = Problem> {
     let of_nodes = seen.node_reports().map(|(name, health)| (name, &health.failing_tasks));
     let machines = seen.server_reports().map(|(name, health)| (name, &health.failing_tasks)).chain(of_nodes);
     machines.flat_map(|(name, failing)| failing.iter().map(|task| tasks::problem(name, task, seen.now)))

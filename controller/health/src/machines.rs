@@ -46,9 +46,13 @@ pub(crate) fn evaluate<'o>(seen: &'o Observations, findings: &mut Findings<'_>) 
         match absence(seen, name, node) {
             Some((absence, since)) => {
                 absent.insert(name, absence);
-                findings.add(of_absent(seen, name, absence, since));
+                findings.add(absence_problem(seen, name, absence, since));
             }
-            None => of_present(seen, name, node).into_iter().for_each(|problem| findings.add(problem)),
+            None => {
+                for problem in live_node_problems(seen, name, node) {
+                    findings.add(problem);
+                }
+            }
         }
     }
     absent
@@ -83,7 +87,7 @@ fn is_drained(seen: &Observations, name: &str, node: &Node) -> bool {
     is_cordoned && seen.view.pods_on(name).all(|(_, pod)| stays(pod))
 }
 
-fn of_absent(seen: &Observations, name: &str, absence: Absence, since: Timestamp) -> Problem {
+fn absence_problem(seen: &Observations, name: &str, absence: Absence, since: Timestamp) -> Problem {
     let subject = Subject::machine(name);
     let server = seen.servers.get(name);
     let is_server_up = server.is_some_and(|server| !matches!(server.contact, Contact::Silent(_)));
@@ -129,7 +133,7 @@ fn failover(seen: &Observations, name: &str) -> Option<String> {
     ))
 }
 
-fn of_present(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
+fn live_node_problems(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
     let new = |kind, severity, since, summary: String, next_step: &str| {
         Problem::new(kind, Subject::machine(name), severity, since, summary, next_step)
     };
@@ -150,9 +154,9 @@ fn of_present(seen: &Observations, name: &str, node: &Node) -> Vec<Problem> {
         problems.push(new(Kind::NotObserved, Severity::Unknown, seen.now, summary, next_step));
     }
 
-    for (kind, what) in [("MemoryPressure", "memory"), ("PIDPressure", "process IDs")] {
+    for (kind, resource) in [("MemoryPressure", "memory"), ("PIDPressure", "process IDs")] {
         let Some(pressure) = condition(node, kind).filter(|pressure| pressure.status == "True") else { continue };
-        let summary = format!("node {name} is short of {what}");
+        let summary = format!("node {name} is short of {resource}");
         let next_step = "find the largest pods with `kubectl top pods -A`, and give them limits or add a machine";
         let problem = new(Kind::NodePressure, Severity::Warning, since(pressure, seen.now), summary, next_step);
         problems.push(Problem { action: Some("evicts pods while the shortage lasts".into()), ..problem });

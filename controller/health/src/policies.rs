@@ -37,7 +37,7 @@ impl<'o> Policies<'o> {
         let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
         for (key, policy) in view.network_policies.iter() {
             let Some(rules) = &policy.compiled.ingress else { continue };
-            let ingress = Some(rules.iter().filter_map(widened).collect());
+            let ingress = Some(rules.iter().filter_map(widen).collect());
             let widened = NetworkPolicy { pods: policy.compiled.pods.clone(), ingress, ..NetworkPolicy::default() };
 
             let policy = Policy { name: &key.name, exact: &policy.compiled, widened };
@@ -47,17 +47,18 @@ impl<'o> Policies<'o> {
     }
 
     pub fn denial(&self, pod: &Pod, protocol: &str, port: u16) -> Option<Denial> {
-        let all = self.by_namespace.get(pod.identity.key.namespace.as_str()).filter(|_| !pod.spec.host_network)?;
+        let in_namespace =
+            self.by_namespace.get(pod.identity.key.namespace.as_str()).filter(|_| !pod.spec.host_network)?;
         let to = endpoint_of(pod);
         let target = Target { port, protocol: protocol.into() };
 
         let verdict_for = |ip| {
-            let exact = all.iter().map(|policy| (policy.name, policy.exact));
+            let exact = in_namespace.iter().map(|policy| (policy.name, policy.exact));
             trace::verdict(exact, Direction::Ingress, &TraceEndpoint { ip, pod: None }, &to, &target)
         };
         let Verdict::Denied(policies) = verdict_for(None) else { return None };
 
-        let widened = all.iter().map(|policy| (policy.name, &policy.widened));
+        let widened = in_namespace.iter().map(|policy| (policy.name, &policy.widened));
         let for_any = trace::verdict(widened, Direction::Ingress, &TraceEndpoint::default(), &to, &target);
         let admitted_nodes = matches!(for_any, Verdict::Allowed(..)).then(|| {
             let is_admitted = |ip| matches!(verdict_for(Some(ip)), Verdict::Allowed(..));
@@ -81,14 +82,14 @@ fn endpoint_of(pod: &Pod) -> TraceEndpoint {
 
 /// The addresses from which a node may connect to another's pods: its own, or through a tunnel one of its pod range.
 fn source_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
-    let own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let ranges = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
     let in_ranges = ranges.filter_map(|range| parse_network(range)?.hosts().next());
-    own.filter_map(|own| own.address.parse().ok()).chain(in_ranges)
+    addresses.filter_map(|entry| entry.address.parse().ok()).chain(in_ranges)
 }
 
 /// `None` for a rule that admits only pods.
-fn widened(rule: &Rule) -> Option<Rule> {
+fn widen(rule: &Rule) -> Option<Rule> {
     let is_block = |peer: &Peer| matches!(peer, Peer::Block { .. });
     let admits_addresses = rule.peers.as_ref().is_none_or(|peers| peers.iter().any(is_block));
     admits_addresses.then(|| Rule { peers: None, ports: rule.ports.clone() })

@@ -52,13 +52,19 @@ pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut 
 
         match outage {
             Some(Outage::Silent(_)) if absent.contains_key(name.as_str()) => {}
-            Some(outage) => of_outage(seen, name, outage).into_iter().for_each(|problem| findings.add(problem)),
+            Some(outage) => {
+                if let Some(problem) = outage_problem(seen, name, outage) {
+                    findings.add(problem);
+                }
+            }
             None => {}
         }
-        of_reports(seen, name, server).into_iter().for_each(|problem| findings.add(problem));
+        for problem in reported_problems(seen, name, server) {
+            findings.add(problem);
+        }
     }
 
-    if let Some(problem) = of_quorum(seen, absent, &missing_voters) {
+    if let Some(problem) = quorum_problem(seen, absent, &missing_voters) {
         findings.add(problem);
     }
     if seen.role != Role::InQuorum {
@@ -75,7 +81,7 @@ pub(crate) fn evaluate(seen: &Observations, absent: &Absent<'_>, findings: &mut 
     }
 }
 
-fn of_outage(seen: &Observations, name: &str, outage: Outage) -> Option<Problem> {
+fn outage_problem(seen: &Observations, name: &str, outage: Outage) -> Option<Problem> {
     let (lasted, summary, next_step) = match outage {
         // That is a problem of its disk.
         Outage::DiskStalled => return None,
@@ -106,7 +112,7 @@ fn of_outage(seen: &Observations, name: &str, outage: Outage) -> Option<Problem>
     ))
 }
 
-fn of_reports(seen: &Observations, name: &str, server: &Server) -> Vec<Problem> {
+fn reported_problems(seen: &Observations, name: &str, server: &Server) -> Vec<Problem> {
     let new = |kind, severity, summary: String, next_step: &str| {
         Problem::new(kind, Subject::machine(name), severity, seen.now, summary, next_step)
     };
@@ -132,7 +138,7 @@ fn of_reports(seen: &Observations, name: &str, server: &Server) -> Vec<Problem> 
     problems
 }
 
-fn of_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> Option<Problem> {
+fn quorum_problem(seen: &Observations, absent: &Absent<'_>, missing: &[&str]) -> Option<Problem> {
     let voters = seen.servers.values().filter(|server| server.is_voter).count();
     let working = voters - missing.len();
     let majority = voters / 2 + 1;
@@ -176,20 +182,24 @@ fn describe_lost_quorum(seen: &Observations, absent: &Absent<'_>, missing: &[&st
     const REPAIR: &str = "start the servers that are down, and check their disks and the network between them. Run \
                           `skiff recover` only if most servers are lost for good";
 
-    let own = seen.server.as_str();
-    let is_silent = |(name, server): (&String, &Server)| name == own || matches!(server.contact, Contact::Silent(_));
-    let is_alone = missing.iter().any(|name| *name != own)
+    let own_name = seen.server.as_str();
+    let is_silent =
+        |(name, server): (&String, &Server)| name == own_name || matches!(server.contact, Contact::Silent(_));
+    let is_alone = missing.iter().any(|name| *name != own_name)
         && seen.servers.iter().all(is_silent)
-        && seen.nodes.keys().all(|name| name == own || absent.contains_key(name.as_str()));
+        && seen.nodes.keys().all(|name| name == own_name || absent.contains_key(name.as_str()));
     if !is_alone {
-        return (format!("server {own} has no quorum, so nothing can be changed or healed through it"), REPAIR.into());
+        return (
+            format!("server {own_name} has no quorum, so nothing can be changed or healed through it"),
+            REPAIR.into(),
+        );
     }
 
     (
-        format!("server {own} has no quorum: it is cut off, or all other machines are down"),
+        format!("server {own_name} has no quorum: it is cut off, or all other machines are down"),
         format!(
-            "run `skiff status` on another server. If that one has a quorum, repair the network of {own}. Otherwise \
-             {REPAIR}"
+            "run `skiff status` on another server. If that one has a quorum, repair the network of {own_name}. \
+             Otherwise {REPAIR}"
         ),
     )
 }

@@ -28,7 +28,7 @@ impl Verdict {
         Verdict { state, evidence: Vec::new(), redacted_evidence: None, next_step: None, cause: None }
     }
 
-    fn of_obstacle(state: SiteState, obstacle: &Obstacle) -> Verdict {
+    fn from_obstacle(state: SiteState, obstacle: &Obstacle) -> Verdict {
         let evidence = vec![obstacle.message.clone()];
         Verdict { evidence, redacted_evidence: obstacle.redacted.clone(), ..Verdict::of(state) }
     }
@@ -84,7 +84,8 @@ impl<'o> SiteRules<'_, 'o> {
             let mut progress = Progress::new(&subject, spec, findings);
 
             let backends = spec.backends.iter();
-            let verdicts = backends.map(|to| self.of_backend(to, &key.namespace, &mut progress, findings)).collect();
+            let verdicts =
+                backends.map(|to| self.evaluate_backend(to, &key.namespace, &mut progress, findings)).collect();
             let verdict = self.without_certificate(spec, findings).unwrap_or_else(|| combine(spec, verdicts));
 
             progress.services = spec.backends.iter().map(|target| target.service.clone()).collect();
@@ -100,9 +101,9 @@ impl<'o> SiteRules<'_, 'o> {
                 groups: vec![*group],
                 includes_unready: true,
             };
-            let verdict = self.of_pool(&pool, &mut progress, findings).unwrap_or(Verdict::of(SiteState::Stopped));
+            let verdict = self.evaluate_pool(&pool, &mut progress, findings).unwrap_or(Verdict::of(SiteState::Stopped));
             let verdict = match &spec.obstacle {
-                Some(obstacle) => Verdict::of_obstacle(SiteState::Down, obstacle),
+                Some(obstacle) => Verdict::from_obstacle(SiteState::Down, obstacle),
                 None if verdict.state == SiteState::Up && !is_address_known => Verdict::of(SiteState::Unknown),
                 None => verdict,
             };
@@ -176,7 +177,7 @@ impl<'o> SiteRules<'_, 'o> {
             SiteState::Starting => (Kind::SiteDown, Severity::Notice, "does not serve yet"),
             SiteState::Degraded => (Kind::SiteDegraded, Severity::Warning, "fails some requests"),
             SiteState::Up | SiteState::Stopped | SiteState::Unknown => {
-                verdict = Verdict::of_obstacle(verdict.state, spec.detour.as_ref()?);
+                verdict = Verdict::from_obstacle(verdict.state, spec.detour.as_ref()?);
                 verdict.next_step = Some(format!("use {}, or publish another port", spec.address));
                 (Kind::PortTaken, Severity::Notice, "is only at its node port")
             }
@@ -193,7 +194,7 @@ impl<'o> SiteRules<'_, 'o> {
     }
 
     /// `namespace` is that of the site.
-    fn of_backend(
+    fn evaluate_backend(
         &self,
         target: &Target,
         namespace: &str,
@@ -215,7 +216,7 @@ impl<'o> SiteRules<'_, 'o> {
             groups: self.selected_by(service, &target.namespace).collect(),
             includes_unready: publishes_unready(service),
         };
-        let Some(verdict) = self.of_pool(&pool, progress, findings) else {
+        let Some(verdict) = self.evaluate_pool(&pool, progress, findings) else {
             return absent(progress, format!("the Service {} selects no pod", target.service));
         };
         if target.namespace == namespace {
@@ -230,7 +231,7 @@ impl<'o> SiteRules<'_, 'o> {
     }
 
     /// `None` if it has neither a pod nor a workload.
-    fn of_pool(
+    fn evaluate_pool(
         &self,
         pool: &Pool<'_, 'o>,
         progress: &mut Progress<'o>,
@@ -315,7 +316,7 @@ impl<'o> SiteRules<'_, 'o> {
         });
         let is_admitted = |node: &String| {
             pod.node.as_deref() == Some(node.as_str())
-                || denial.admitted_nodes.as_ref().is_some_and(|all| all.contains(node))
+                || denial.admitted_nodes.as_ref().is_some_and(|nodes| nodes.contains(node))
         };
         let (admitted, blocked): (Vec<_>, Vec<_>) = senders.partition(|(key, _)| is_admitted(&key.name));
         if !blocks_clients && blocked.is_empty() {
@@ -351,15 +352,16 @@ impl<'o> SiteRules<'_, 'o> {
     fn selected_by(&self, service: &Service, namespace: &str) -> impl Iterator<Item = &Group<'o>> {
         let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         self.groups.iter().filter(move |group| {
-            let has = |(name, value)| group.labels.is_some_and(|labels| labels.get(name) == Some(value));
-            group.subject.namespace == namespace && selector.into_iter().flatten().all(has)
+            let has_label = |(name, value)| group.labels.is_some_and(|labels| labels.get(name) == Some(value));
+            group.subject.namespace == namespace && selector.into_iter().flatten().all(has_label)
         })
     }
 }
 
 fn publishes_unready(service: &Service) -> bool {
-    let by_spec = service.spec.as_ref().is_some_and(|spec| spec.publish_not_ready_addresses == Some(true));
-    by_spec || service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(PUBLISH_UNREADY))
+    let is_set_in_spec = service.spec.as_ref().is_some_and(|spec| spec.publish_not_ready_addresses == Some(true));
+    is_set_in_spec
+        || service.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(PUBLISH_UNREADY))
 }
 
 /// The objects of a new site arrive in any order.
@@ -374,15 +376,15 @@ fn combine(spec: &Spec, mut verdicts: Vec<Verdict>) -> Verdict {
 
     if let Some(obstacle) = &spec.obstacle {
         let state = if spec.has_open_rule { Degraded } else { Down };
-        return Verdict::of_obstacle(state, obstacle);
+        return Verdict::from_obstacle(state, obstacle);
     }
 
     let best_first = [Up, Stopped, Unknown, Starting, Degraded, Down];
     verdicts.sort_by_key(|verdict| best_first.iter().position(|state| *state == verdict.state));
-    let serves = verdicts.iter().any(|verdict| matches!(verdict.state, Up | Degraded));
+    let is_serving = verdicts.iter().any(|verdict| matches!(verdict.state, Up | Degraded));
 
     match verdicts.pop() {
-        Some(verdict) if verdict.state == Down && serves => Verdict { state: Degraded, ..verdict },
+        Some(verdict) if verdict.state == Down && is_serving => Verdict { state: Degraded, ..verdict },
         Some(verdict) => verdict,
         // It only redirects.
         None => Verdict::of(Up),
