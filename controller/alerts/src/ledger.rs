@@ -97,8 +97,12 @@ impl Ledger {
     /// Forgets the receivers that were removed.
     pub fn retain_receivers(&mut self, exists: impl Fn(&String) -> bool) {
         self.failures.retain(|name, _| exists(name));
-        self.incidents.values_mut().for_each(|incident| incident.receivers.retain(&exists));
-        self.outbox.values_mut().for_each(|queued| queued.waiting.retain(&exists));
+        for incident in self.incidents.values_mut() {
+            incident.receivers.retain(&exists);
+        }
+        for queued in self.outbox.values_mut() {
+            queued.waiting.retain(&exists);
+        }
     }
 
     /// The failing receivers, for the list of problems.
@@ -143,14 +147,14 @@ impl Ledger {
 
     /// Applies the changes that this copy has made since `base` to `stored`.
     pub fn rebase(&self, base: &Ledger, stored: &Ledger) -> Ledger {
-        let join_incidents = |own: &Incident, stored: &Incident| {
-            let worse = if own.message.severity > stored.message.severity { own } else { stored };
-            Incident { receivers: &own.receivers | &stored.receivers, ..worse.clone() }
+        let join_incidents = |local: &Incident, stored: &Incident| {
+            let worse = if local.message.severity > stored.message.severity { local } else { stored };
+            Incident { receivers: &local.receivers | &stored.receivers, ..worse.clone() }
         };
-        let join_queued = |own: &Queued, stored: &Queued| Queued {
-            waiting: &own.waiting & &stored.waiting,
-            is_accepted: own.is_accepted || stored.is_accepted,
-            ..own.clone()
+        let join_queued = |local: &Queued, stored: &Queued| Queued {
+            waiting: &local.waiting & &stored.waiting,
+            is_accepted: local.is_accepted || stored.is_accepted,
+            ..local.clone()
         };
 
         Ledger {
@@ -159,8 +163,8 @@ impl Ledger {
             incidents: merge(&base.incidents, &self.incidents, &stored.incidents, join_incidents),
             outbox: merge(&base.outbox, &self.outbox, &stored.outbox, join_queued),
             sequence: self.sequence.max(stored.sequence),
-            endings: merge(&base.endings, &self.endings, &stored.endings, |own, _| own.clone()),
-            limits: merge(&base.limits, &self.limits, &stored.limits, |own, stored| *own.max(stored)),
+            endings: merge(&base.endings, &self.endings, &stored.endings, |local, _| local.clone()),
+            limits: merge(&base.limits, &self.limits, &stored.limits, |local, stored| *local.max(stored)),
         }
     }
 
@@ -195,18 +199,18 @@ impl Ledger {
 /// A three-way merge. `join` decides where both sides have changed an entry, and a removal wins over a change.
 fn merge<V: Clone + PartialEq>(
     base: &BTreeMap<String, V>,
-    own: &BTreeMap<String, V>,
+    local: &BTreeMap<String, V>,
     stored: &BTreeMap<String, V>,
     join: impl Fn(&V, &V) -> V,
 ) -> BTreeMap<String, V> {
     let entry = |key: &String| {
-        let value = match (base.get(key), own.get(key), stored.get(key)) {
-            (base, own, stored) if own == base => stored.cloned(),
-            (base, own, stored) if stored == base => own.cloned(),
-            (_, Some(own), Some(stored)) => Some(join(own, stored)),
+        let value = match (base.get(key), local.get(key), stored.get(key)) {
+            (base, local, stored) if local == base => stored.cloned(),
+            (base, local, stored) if stored == base => local.cloned(),
+            (_, Some(local), Some(stored)) => Some(join(local, stored)),
             _ => None,
         };
         Some((key.clone(), value?))
     };
-    own.keys().chain(stored.keys()).filter_map(entry).collect()
+    local.keys().chain(stored.keys()).filter_map(entry).collect()
 }

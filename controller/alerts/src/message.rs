@@ -70,11 +70,11 @@ impl Message {
         self.omitted = problems.len().saturating_sub(PROBLEMS_MAX);
 
         let listed = problems.take(PROBLEMS_MAX).enumerate();
-        self.problems = listed.map(|(index, problem)| abridged(problem, index < DETAILED_PROBLEMS_MAX)).collect();
+        self.problems = listed.map(|(index, problem)| abridge(problem, index < DETAILED_PROBLEMS_MAX)).collect();
     }
 }
 
-fn abridged(problem: &Problem, is_detailed: bool) -> Problem {
+fn abridge(problem: &Problem, is_detailed: bool) -> Problem {
     let short = |text: &String| truncated(text, TEXT_BYTES_MAX);
     let evidence_lines = if is_detailed { EVIDENCE_LINES_MAX } else { 0 };
 

@@ -47,7 +47,9 @@ pub fn open<'f>(
         let groups = select(groups.collect(), scope, limit::available(ledger, scope, report.now), ages);
 
         if scope.is_empty() {
-            groups.into_iter().for_each(|group| announce(ledger, report, group, receivers));
+            for group in groups {
+                announce(ledger, report, group, receivers);
+            }
         } else {
             of_tenants.extend(groups);
         }

@@ -59,21 +59,21 @@ pub struct RoleClock {
 
 impl RoleClock {
     /// `now` is a monotonic time.
-    pub fn role(&mut self, own: &Claim, is_term_recorded: bool, now: Duration) -> Role {
+    pub fn role(&mut self, own_claim: &Claim, is_term_recorded: bool, now: Duration) -> Role {
         let mut lasted = now.saturating_sub(*self.quorum_since.get_or_insert(now));
-        if own.has_quorum != self.has_quorum {
+        if own_claim.has_quorum != self.has_quorum {
             // No server stands in during a mere election.
-            self.is_quorum_settling = own.has_quorum && lasted >= QUORUM_LOST;
-            self.has_quorum = own.has_quorum;
+            self.is_quorum_settling = own_claim.has_quorum && lasted >= QUORUM_LOST;
+            self.has_quorum = own_claim.has_quorum;
             self.quorum_since = Some(now);
             lasted = Duration::ZERO;
         }
 
-        let is_silent = own.has_quorum && !is_term_recorded;
+        let is_silent = own_claim.has_quorum && !is_term_recorded;
         self.silent_since = is_silent.then(|| self.silent_since.unwrap_or(now));
         let silence = now.saturating_sub(self.silent_since.unwrap_or(now));
 
-        match (own.has_quorum, own.is_leader) {
+        match (own_claim.has_quorum, own_claim.is_leader) {
             (false, _) if lasted >= QUORUM_LOST => Role::Candidate,
             (true, true) if !self.is_quorum_settling || lasted >= QUORUM_SETTLED => Role::Sender,
             (true, false) if silence >= LEADER_SILENT => Role::Candidate,

@@ -25,8 +25,8 @@ pub fn defused(text: &str) -> String {
 }
 
 fn is_invisible(character: char) -> bool {
-    let formats = matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}');
-    character.is_control() || formats || matches!(character, '\u{2060}'..='\u{206f}' | '\u{feff}')
+    let is_formatting = matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}');
+    character.is_control() || is_formatting || matches!(character, '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 fn defused_word(word: &str) -> String {

@@ -142,7 +142,7 @@ impl Tracker {
             return;
         }
 
-        let mut message = restamped(&incident.message, report);
+        let mut message = restamp(&incident.message, report);
         message.set_problems(covered.iter().map(|fault| fault.problem));
         if is_worse {
             message.severity = Severity::Critical;
@@ -158,12 +158,12 @@ fn quiet_time(incident: &Incident) -> Duration {
     QUIET[incident.recurrence.min(QUIET.len() - 1)]
 }
 
-fn restamped(message: &Message, report: &Report) -> Message {
+fn restamp(message: &Message, report: &Report) -> Message {
     Message { server: report.server.clone(), has_quorum: report.has_quorum, time: report.now, ..message.clone() }
 }
 
 fn end(ledger: &mut Ledger, report: &Report, incident: Incident, remaining: usize) {
-    let message = Message { status: Status::Resolved, remaining, ..restamped(&incident.message, report) };
+    let message = Message { status: Status::Resolved, remaining, ..restamp(&incident.message, report) };
     ledger.enqueue(message, &incident.receivers);
 
     let ending = Ending { time: report.now, recurrence: incident.recurrence };
