@@ -17,7 +17,7 @@ fn enumerate(names: impl Iterator<Item = String>) -> Option<String> {
     match names.len().saturating_sub(NAMES_MAX) {
         _ if names.is_empty() => None,
         0 => Some(shown),
-        more => Some(format!("{shown} and {more} more")),
+        hidden => Some(format!("{shown} and {hidden} more")),
     }
 }
 

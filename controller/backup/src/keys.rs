@@ -87,7 +87,7 @@ pub(crate) fn decrypt<'r>(mut input: impl Read + 'r, identities: &Identities) ->
     ensure!(!identities.0.is_empty(), "the backup is encrypted; pass the file of its private key with --identity");
     let keys = identities.0.iter().map(|key| &**key as &dyn age::Identity);
     match age::Decryptor::new(input).and_then(|decryptor| decryptor.decrypt(keys)) {
-        Ok(plain) => Ok(Box::new(plain)),
+        Ok(plaintext) => Ok(Box::new(plaintext)),
         Err(age::DecryptError::NoMatchingKeys) => Err(anyhow!(
             "the backup is encrypted to another key; pass the private key of its recipient with --identity"
         )),

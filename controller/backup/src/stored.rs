@@ -53,24 +53,24 @@ impl Series {
         format!("{}{}{EXTENSION}{}", self.prefix, created.strftime(TIME), if is_encrypted { ENCRYPTED } else { "" })
     }
 
-    /// The series' backups among `all` with the times in their names, newest first. Those from the future come last:
+    /// The series' backups among `listed` with the times in their names, newest first. Those from the future come last:
     /// they were taken before the clock was set back.
-    pub fn select<'s>(&self, all: &'s [Stored]) -> Vec<(Timestamp, &'s Stored)> {
+    pub fn select<'s>(&self, listed: &'s [Stored]) -> Vec<(Timestamp, &'s Stored)> {
         let created = |name: &str| {
             let time = name.strip_prefix(&self.prefix)?.trim_end_matches(ENCRYPTED).strip_suffix(EXTENSION)?;
             jiff::tz::Offset::UTC.to_timestamp(jiff::civil::DateTime::strptime(TIME, time).ok()?).ok()
         };
-        let mut own: Vec<_> = all.iter().filter_map(|stored| Some((created(stored.name())?, stored))).collect();
+        let mut backups: Vec<_> = listed.iter().filter_map(|stored| Some((created(stored.name())?, stored))).collect();
         let now = Timestamp::now();
-        own.sort_by_key(|(created, _)| (*created > now, std::cmp::Reverse(*created)));
-        own
+        backups.sort_by_key(|(created, _)| (*created > now, std::cmp::Reverse(*created)));
+        backups
     }
 
     /// The series' backups in the order of retention. `latest` is first even if the clock was set back.
-    pub fn newest_first<'s>(&self, all: &'s [Stored], latest: &str) -> Vec<&'s Stored> {
-        let mut own: Vec<_> = self.select(all).into_iter().map(|(_, stored)| stored).collect();
-        own.sort_by_key(|stored| stored.name() != latest);
-        own
+    pub fn newest_first<'s>(&self, listed: &'s [Stored], latest: &str) -> Vec<&'s Stored> {
+        let mut backups: Vec<_> = self.select(listed).into_iter().map(|(_, stored)| stored).collect();
+        backups.sort_by_key(|stored| stored.name() != latest);
+        backups
     }
 }
 
