@@ -120,7 +120,7 @@ fn check(candidates: &[Candidate], file_bytes: u64, is_ipv6: bool) -> Result<()>
 pub fn add(spec: &mut Spec, candidate: &Candidate, file_bytes: Option<u64>) -> Result<()> {
     let node = &candidate.machine.node;
     ensure!(
-        candidate.survey.spec.as_ref().is_none_or(|own| own.fsid == spec.fsid),
+        candidate.survey.spec.as_ref().is_none_or(|surveyed| surveyed.fsid == spec.fsid),
         "node {node} has the data of another Ceph cluster; move agent/storage out of its data directory"
     );
 
@@ -171,15 +171,15 @@ pub fn holds_copy(spec: &Spec, Machine { node, disk }: &Machine, file_bytes: Opt
 }
 
 /// The newest spec: the stored one, or one that two machines agree on, so that no single node can bring its own.
-pub fn recover(stored: Option<Spec>, all: &[Candidate]) -> Result<Option<Spec>> {
-    let held: Vec<_> = all.iter().filter_map(|candidate| candidate.survey.spec.as_ref()).collect();
+pub fn recover(stored: Option<Spec>, candidates: &[Candidate]) -> Result<Option<Spec>> {
+    let held: Vec<_> = candidates.iter().filter_map(|candidate| candidate.survey.spec.as_ref()).collect();
     let is_related = |spec: &Spec| stored.as_ref().is_none_or(|stored| stored.fsid == spec.fsid);
     let is_confirmed =
         |spec: &Spec| !spec.keys.admin.is_empty() && held.iter().filter(|other| **other == spec).count() > 1;
 
     let usable = held.iter().copied().filter(|spec| is_related(spec) && is_confirmed(spec));
     let newest = usable.chain(&stored).max_by_key(|spec| spec.generation).cloned();
-    if let (None, Some(holder)) = (&newest, all.iter().find(|candidate| candidate.survey.spec.is_some())) {
+    if let (None, Some(holder)) = (&newest, candidates.iter().find(|candidate| candidate.survey.spec.is_some())) {
         anyhow::bail!(
             "node {} has data of a Ceph cluster; start its other machines, or move agent/storage out of its data directory",
             holder.machine.node
@@ -190,9 +190,9 @@ pub fn recover(stored: Option<Spec>, all: &[Candidate]) -> Result<Option<Spec>> 
 
 /// Handles `enable` on an existing cluster. One that has never worked holds no data, so its image changes at once.
 pub fn repeat(spec: &mut Spec, named: &[Machine], file_bytes: Option<u64>, image: Option<&str>) -> Result<()> {
-    let own: Vec<_> =
+    let specs: Vec<_> =
         spec.staying().map(|osd| Machine { node: osd.daemon.node.clone(), disk: osd.disk.clone() }).collect();
-    for machine in if named.is_empty() { &own } else { named } {
+    for machine in if named.is_empty() { &specs } else { named } {
         let node = &machine.node;
         ensure!(holds_copy(spec, machine, file_bytes)?, "storage is already enabled; run `skiff storage add {node}`");
     }
@@ -201,6 +201,8 @@ pub fn repeat(spec: &mut Spec, named: &[Machine], file_bytes: Option<u64>, image
     ensure!(spec.phase == Phase::Starting, "storage is already enabled; run `skiff storage update --image {image}`");
     spec.image = image.into();
     spec.client_image = image.into();
-    spec.daemons_mut().for_each(|daemon| daemon.image = image.into());
+    for daemon in spec.daemons_mut() {
+        daemon.image = image.into();
+    }
     Ok(())
 }

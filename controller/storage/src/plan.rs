@@ -28,14 +28,14 @@ impl Action {
     }
 }
 
-fn changed(spec: &Spec, change: impl FnOnce(&mut Spec)) -> Action {
+fn change_spec(spec: &Spec, change: impl FnOnce(&mut Spec)) -> Action {
     let mut spec = spec.clone();
     change(&mut spec);
     Action::Store(Box::new(spec))
 }
 
-fn removed(spec: &Spec, id: &str) -> Action {
-    changed(spec, |spec| {
+fn remove_daemon(spec: &Spec, id: &str) -> Action {
+    change_spec(spec, |spec| {
         spec.monitors.retain(|monitor| monitor.daemon.id != id);
         spec.osds.retain(|osd| osd.daemon.id != id);
         spec.removed.insert(id.into());
@@ -74,11 +74,11 @@ fn join(spec: &Spec, ceph: &CephState) -> Option<Step> {
     }
 
     let admit = |spec: &mut Spec| {
-        spec.daemons_mut()
-            .filter(|daemon| has_joined(daemon))
-            .for_each(|daemon| daemon.membership = Membership::Member);
+        for daemon in spec.daemons_mut().filter(|daemon| has_joined(daemon)) {
+            daemon.membership = Membership::Member;
+        }
     };
-    changed(spec, admit).named(activity)
+    change_spec(spec, admit).named(activity)
 }
 
 /// A pool that has existed is never created again.
@@ -86,7 +86,7 @@ fn start(spec: &Spec, ceph: &CephState) -> Option<Step> {
     let action = if spec.phase != Phase::Starting {
         return None;
     } else if ceph.is_clean() {
-        changed(spec, |spec| spec.phase = Phase::Running)
+        change_spec(spec, |spec| spec.phase = Phase::Running)
     } else if ceph.groups.is_empty() && spec.daemons().all(|daemon| ceph.is_up(&daemon.id)) {
         // More groups spread data more evenly, and each costs syncs when a machine is lost.
         let groups = (spec.osds.len() * 8).next_power_of_two().clamp(32, 256);
@@ -128,7 +128,7 @@ fn replace_monitor(world: &World, ceph: &CephState) -> Option<Step> {
         false => !stays(monitor) || is_lost(monitor),
     });
     if let Some(Monitor { daemon, .. }) = surplus {
-        return removed(spec, &daemon.id).named(format!("removing the monitor of node {}", daemon.node));
+        return remove_daemon(spec, &daemon.id).named(format!("removing the monitor of node {}", daemon.node));
     }
     if spec.monitors.iter().filter(stays).count() >= COPIES {
         return None;
@@ -144,7 +144,7 @@ fn replace_monitor(world: &World, ceph: &CephState) -> Option<Step> {
     };
 
     let daemon = Daemon { id: format!("g{}", spec.generation), membership: Membership::Joining, ..osd.clone() };
-    changed(spec, |spec| spec.monitors.push(Monitor { daemon, address, initial: false }))
+    change_spec(spec, |spec| spec.monitors.push(Monitor { daemon, address, initial: false }))
         .named(format!("adding a monitor on node {}", osd.node))
 }
 
@@ -154,12 +154,12 @@ fn empty(spec: &Spec, ceph: &CephState, leaving: &Daemon) -> Option<Step> {
     let holds_data = |id| ceph.groups.iter().any(|group| group.assigned.contains(id) || group.complete.contains(id));
 
     let action = match ceph.osds.get(&leaving.id) {
-        None => removed(spec, &leaving.id),
+        None => remove_daemon(spec, &leaving.id),
         Some(_) if !has_successors => Action::Wait,
         Some(osd) if osd.has_weight => {
             Action::Run(vec![json!({"prefix": "osd crush reweight", "name": format!("osd.{}", osd.id), "weight": 0.0})])
         }
-        Some(osd) if ceph.is_clean() && !holds_data(&osd.id) => removed(spec, &leaving.id),
+        Some(osd) if ceph.is_clean() && !holds_data(&osd.id) => remove_daemon(spec, &leaving.id),
         Some(_) => Action::Wait,
     };
     action.named(format!("replacing the copies of node {}", leaving.node))
@@ -170,11 +170,11 @@ fn update(world: &World, ceph: &CephState) -> Option<Step> {
     let spec = &world.spec;
     let switch = |daemon: &Daemon| {
         let set_image = |next: &mut Spec| {
-            next.daemons_mut()
-                .filter(|other| other.id == daemon.id)
-                .for_each(|other| other.image.clone_from(&spec.image));
+            for other in next.daemons_mut().filter(|other| other.id == daemon.id) {
+                other.image.clone_from(&spec.image);
+            }
         };
-        changed(spec, set_image).named(format!("updating Ceph on node {}", daemon.node))
+        change_spec(spec, set_image).named(format!("updating Ceph on node {}", daemon.node))
     };
 
     let outdated = spec.daemons().find(|daemon| daemon.image != spec.image);
@@ -191,7 +191,7 @@ fn update(world: &World, ceph: &CephState) -> Option<Step> {
         _ if !ceph.is_clean() => Action::Wait.named("updating Ceph, waiting for all copies"),
         (None, Some(daemon)) => switch(daemon),
         (None, None) => {
-            changed(spec, |next| next.client_image.clone_from(&spec.image)).named("updating Ceph's clients")
+            change_spec(spec, |next| next.client_image.clone_from(&spec.image)).named("updating Ceph's clients")
         }
     }
 }

@@ -130,7 +130,7 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
     };
 
     for MachineStatus { node, state, monitor, .. } in &status.machines {
-        let what = match state {
+        let description = match state {
             MachineState::Down => "copy",
             MachineState::Up if *monitor == Some(false) => "monitor",
             _ => continue,
@@ -139,7 +139,7 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
             true => "the machine runs, so check its disk, its network and its ceph pods in kube-system".into(),
             false => format!("start the machine, or if it is gone, run `skiff storage add NEW --replace {node}`"),
         };
-        problems.push(format!("the {what} on node {node} is offline; {next_step}"));
+        problems.push(format!("the {description} on node {node} is offline; {next_step}"));
     }
 
     problems.extend(CHECKS.iter().filter_map(|(code, fix)| Some(format!("Ceph: {}; {fix}", ceph.checks.get(*code)?))));
