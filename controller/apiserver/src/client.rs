@@ -269,7 +269,10 @@ impl Client {
         match self.run(kind, "list", &select.namespace, "", "", query, Body::Empty).await? {
             Reply::List(list) => {
                 let list = list.decrypt()?;
-                Ok(ListResult { items: list.converted().map(|i| typed(kind, &i)).collect(), revision: list.revision })
+                Ok(ListResult {
+                    items: list.converted().map(|i| decode_with_type(kind, &i)).collect(),
+                    revision: list.revision,
+                })
             }
             _ => Err(Status::internal_error("list returned an unexpected response type")),
         }
@@ -328,15 +331,15 @@ impl Client {
         namespace: &str,
         name: &str,
         subresource: &str,
-        how: PatchType,
+        patch_type: PatchType,
         patch: &Value,
     ) -> Result<Value, Status> {
         let mut query = Query::default();
-        if let PatchType::Apply { force } = how {
+        if let PatchType::Apply { force } = patch_type {
             query.set("fieldManager", &self.agent);
             query.set("force", if force { "true" } else { "false" });
         }
-        let body = Body::Raw { bytes: Bytes::from(patch.to_string()), media: how.media().into() };
+        let body = Body::Raw { bytes: Bytes::from(patch.to_string()), media: patch_type.media().into() };
         let attempt = self.admit(kind, "patch", Target::new(kind, namespace, name, subresource), patch)?;
         self.write(kind, attempt, self.run(kind, "patch", namespace, name, subresource, query, body)).await
     }
@@ -412,14 +415,14 @@ fn builtin(group: &str, resource: &str) -> Result<Arc<Kind>, Status> {
 
 fn value(reply: Reply) -> Result<Value, Status> {
     match reply {
-        Reply::Object { kind, object, .. } => Ok(typed(&kind, &object)),
+        Reply::Object { kind, object, .. } => Ok(decode_with_type(&kind, &object)),
         Reply::Value { value, .. } => Ok(value),
         Reply::List(_) | Reply::Watch(_) => Err(Status::internal_error("one object was expected")),
     }
 }
 
 /// Decodes an object and sets its `kind` and `apiVersion`.
-fn typed(kind: &Kind, object: &Stored) -> Value {
+fn decode_with_type(kind: &Kind, object: &Stored) -> Value {
     let mut value = object.decode();
     value["kind"] = json!(kind.kind);
     value["apiVersion"] = json!(kind.api_version());
@@ -445,7 +448,7 @@ pub async fn next_event(stream: &mut WatchStream) -> Option<Event> {
     let notice = stream.next().await?;
     Some(match notice {
         WatchEvent::Change { change, object } => {
-            let value = typed(&stream.kind, &object);
+            let value = decode_with_type(&stream.kind, &object);
             match change {
                 Change::Added => Event::Added(value),
                 Change::Modified => Event::Modified(value),

@@ -63,7 +63,7 @@ fn without_nulls(value: &mut Value) {
 pub fn fail_on_problems(problems: &[FieldError]) -> Result<(), String> {
     match problems {
         [] => Ok(()),
-        some => Err(some.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")),
+        problems => Err(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")),
     }
 }
 

@@ -130,7 +130,9 @@ fn fingerprint(content: &Value, is_status: bool) -> u64 {
     match content.as_object() {
         Some(parts) => {
             let written = parts.iter().filter(|(name, _)| (*name == "status") == is_status);
-            written.for_each(|(_, part)| hash_stable_fields(part, &mut hasher));
+            for (_, part) in written {
+                hash_stable_fields(part, &mut hasher);
+            }
         }
         None => content.hash(&mut hasher),
     }
@@ -145,7 +147,11 @@ fn hash_stable_fields(value: &Value, hasher: &mut DefaultHasher) {
                 hash_stable_fields(member, hasher);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| hash_stable_fields(item, hasher)),
+        Value::Array(items) => {
+            for item in items {
+                hash_stable_fields(item, hasher);
+            }
+        }
         scalar => scalar.hash(hasher),
     }
 }

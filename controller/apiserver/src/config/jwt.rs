@@ -44,9 +44,9 @@ impl Key {
 
     fn from_pem(pem: &str) -> anyhow::Result<Key> {
         use p256::pkcs8::DecodePrivateKey;
-        SigningKey::from_pkcs8_pem(pem)
-            .map(Key::new)
-            .map_err(|e| anyhow::anyhow!("reading the service account key: {e}; it must be a P-256 key in PKCS#8 PEM"))
+        SigningKey::from_pkcs8_pem(pem).map(Key::new).map_err(|error| {
+            anyhow::anyhow!("reading the service account key: {error}; it must be a P-256 key in PKCS#8 PEM")
+        })
     }
 
     fn all_from_pem(pems: &[String]) -> anyhow::Result<Vec<Key>> {
@@ -110,9 +110,9 @@ impl TokenSigner {
 
     /// Whether the token's unverified `iss` claim names this issuer. Other tokens belong to other authenticators.
     pub fn is_own_issuer(&self, token: &str) -> bool {
-        let claims = token.split('.').nth(1).and_then(|p| B64.decode(p).ok());
-        let claims: Option<Value> = claims.and_then(|c| skiff_json::from_slice(&c).ok());
-        claims.is_some_and(|c| c.get("iss").and_then(Value::as_str) == Some(&self.issuer))
+        let claims = token.split('.').nth(1).and_then(|payload| B64.decode(payload).ok());
+        let claims: Option<Value> = claims.and_then(|json| skiff_json::from_slice(&json).ok());
+        claims.is_some_and(|claims| claims.get("iss").and_then(Value::as_str) == Some(&self.issuer))
     }
 
     /// The claims of a valid token. `now` in seconds since 1970.
@@ -138,7 +138,7 @@ impl TokenSigner {
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err(TokenError::Claim("issuer"));
         }
-        let time = |k: &str| claims.get(k).and_then(Value::as_i64);
+        let time = |key: &str| claims.get(key).and_then(Value::as_i64);
         if time("exp").is_none_or(|exp| now >= exp) {
             return Err(TokenError::Expired);
         }

@@ -64,8 +64,8 @@ impl RequestTrace {
     /// Starts the trace of an HTTP request.
     pub fn of(state: &State, request: &Request<Body>, info: &RequestInfo) -> RequestTrace {
         let headers = request.headers();
-        let given = Some(text(headers, &AUDIT_ID)).filter(|id| !id.is_empty() && id.len() <= ID_BYTES_MAX);
-        let id = given.map_or_else(|| new_uid(&state.config.outside), String::from);
+        let client_id = Some(text(headers, &AUDIT_ID)).filter(|id| !id.is_empty() && id.len() <= ID_BYTES_MAX);
+        let id = client_id.map_or_else(|| new_uid(&state.config.outside), String::from);
         let record = state.audit.as_ref().map(|audit| {
             let uri = request.uri().path_and_query().map_or("/", |uri| uri.as_str()).to_owned();
             let sources = sources(headers, request.extensions().get());

@@ -30,7 +30,7 @@ impl Selection {
             return Ok(selection);
         }
         match selection.fields.required("metadata.name") {
-            Some(same) if same == name => Ok(selection),
+            Some(selected) if selected == name => Ok(selection),
             None if selection.fields.is_everything() => {
                 Ok(Selection { fields: selection.fields.and("metadata.name", name), ..selection })
             }
@@ -41,7 +41,7 @@ impl Selection {
     pub fn of(kind: &Arc<Kind>, labels: &str, fields: &str) -> Result<Self, Status> {
         Ok(Selection {
             kind: kind.clone(),
-            labels: LabelSelector::parse(labels).map_err(|e| Status::bad_request(e.to_string()))?,
+            labels: LabelSelector::parse(labels).map_err(|error| Status::bad_request(error.to_string()))?,
             fields: FieldSelector::parse(kind, fields)?,
             prefix: keys::prefix(kind),
         })
@@ -53,7 +53,7 @@ impl Selection {
 
     /// The name that the field selector requires, if any.
     fn name(&self) -> Option<&str> {
-        let term = self.fields.terms().iter().find(|t| t.field == "metadata.name" && !t.negated)?;
+        let term = self.fields.terms().iter().find(|term| term.field == "metadata.name" && !term.negated)?;
         (!term.value.is_empty()).then_some(term.value.as_str())
     }
 
@@ -70,8 +70,8 @@ impl Selection {
     /// Whether the field selector only applies after webhook conversion. The caller must then convert the objects and
     /// check [`Selection::has_fields`].
     pub fn needs_conversion(&self) -> bool {
-        let own = self.fields.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
-        own.into_iter().any(|term| !self.kind.rules.matches_without_conversion(&term.field))
+        let field_terms = self.fields.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
+        field_terms.into_iter().any(|term| !self.kind.rules.matches_without_conversion(&term.field))
     }
 
     /// Whether an object in the version of the kind has the fields.
@@ -96,13 +96,14 @@ impl Selection {
         }
 
         let compute = || EventAttrs {
-            of: self.kind.clone(),
+            kind: self.kind.clone(),
             before: event.prev.as_ref().map(|prev| self.attrs(prev)),
             after: is_put.then(|| self.attrs(&event.kv)),
         };
         let mut attrs = event.memo.get_or_init(compute);
         // A kind that was replaced just now may have had other fields, and its watches have not ended yet.
-        if !Arc::ptr_eq(&attrs.of, &self.kind) && attrs.of.rules.stored_fields() != self.kind.rules.stored_fields() {
+        if !Arc::ptr_eq(&attrs.kind, &self.kind) && attrs.kind.rules.stored_fields() != self.kind.rules.stored_fields()
+        {
             attrs = Arc::new(compute());
         }
 
@@ -135,15 +136,15 @@ impl Selection {
     /// The index query for a scope. `None` if the keys alone are enough, or the index does not apply.
     pub fn index_query<'a>(&'a self, scope: &'a str) -> Option<SelectorQuery<'a>> {
         let scope = scope.strip_prefix(keys::ROOT)?;
-        let in_index = !self.is_key_only() && self.name().is_none() && !self.needs_conversion();
-        in_index.then_some(SelectorQuery { scope, labels: &self.labels, fields: &self.fields })
+        let is_indexed = !self.is_key_only() && self.name().is_none() && !self.needs_conversion();
+        is_indexed.then_some(SelectorQuery { scope, labels: &self.labels, fields: &self.fields })
     }
 }
 
 /// The selectable attributes of an event's old and new objects.
 struct EventAttrs {
     /// The kind that they were extracted for.
-    of: Arc<Kind>,
+    kind: Arc<Kind>,
     before: Option<SelectorAttrs>,
     after: Option<SelectorAttrs>,
 }

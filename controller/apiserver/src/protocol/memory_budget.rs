@@ -51,19 +51,19 @@ pub struct Reservation {
     share: Option<OwnedSemaphorePermit>,
 }
 
-fn merge_permits(have: &mut Option<OwnedSemaphorePermit>, more: Option<OwnedSemaphorePermit>) {
-    match (have, more) {
-        (Some(have), Some(more)) => have.merge(more),
-        (have @ None, more) => *have = more,
+fn merge_permits(have: &mut Option<OwnedSemaphorePermit>, extra: Option<OwnedSemaphorePermit>) {
+    match (have, extra) {
+        (Some(have), Some(extra)) => have.merge(extra),
+        (have @ None, extra) => *have = extra,
         (Some(_), None) => {}
     }
 }
 
 impl Reservation {
     /// Merges another reservation into this one.
-    pub fn add(&mut self, more: Reservation) {
-        merge_permits(&mut self.capacity, more.capacity);
-        merge_permits(&mut self.share, more.share);
+    pub fn add(&mut self, extra: Reservation) {
+        merge_permits(&mut self.capacity, extra.capacity);
+        merge_permits(&mut self.share, extra.share);
     }
 
     /// Shrinks the reservation to `bytes`.
@@ -130,9 +130,9 @@ impl MemoryBudget {
         share
     }
 
-    async fn acquire(&self, all: &Arc<Semaphore>, bytes: usize) -> Result<Reservation, Status> {
+    async fn acquire(&self, semaphore: &Arc<Semaphore>, bytes: usize) -> Result<Reservation, Status> {
         let units = bytes.div_ceil(UNIT_BYTES);
-        let capacity = all.clone().acquire_many_owned(u32::try_from(units).unwrap_or(u32::MAX));
+        let capacity = semaphore.clone().acquire_many_owned(u32::try_from(units).unwrap_or(u32::MAX));
         match tokio::time::timeout(self.wait, capacity).await {
             Ok(Ok(permit)) => Ok(Reservation { capacity: Some(permit), share: None }),
             _ => Err(Status::too_many_requests(

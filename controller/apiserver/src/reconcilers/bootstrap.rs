@@ -82,7 +82,7 @@ fn cluster_role(name: &str, role: &Value) -> Value {
 fn binding_of(kind: &str, namespace: &str, name: &str, role_kind: &str, role: &str, binding: &Value) -> Value {
     let mut object = base(kind, namespace, name);
     let subjects: Vec<Value> =
-        meta::list_at(binding, &["subjects"]).iter().filter_map(|s| subject(s.as_str()?)).collect();
+        meta::list_at(binding, &["subjects"]).iter().filter_map(|entry| subject(entry.as_str()?)).collect();
     if !subjects.is_empty() {
         object["subjects"] = json!(subjects);
     }

@@ -49,41 +49,44 @@ pub async fn fetch_all(aggregator: &Arc<Aggregator>, client: &Client, queries: B
 async fn resolve(aggregator: &Aggregator, client: &Client, query: &HpaQuery) -> Result<QueryResponse, String> {
     let namespace = query.namespace.as_str();
     match &query.target {
-        QueryTarget::Scale { of } => {
-            let kind = kind_of(aggregator, of)?;
+        QueryTarget::Scale { of: reference } => {
+            let kind = kind_of(aggregator, reference)?;
             let (group, plural) = kind.store_resource();
             let resource = Resource::new(group, &kind.version, plural);
-            let scale =
-                client.get_subresource(&kind, namespace, &of.name, "scale").await.map_err(|status| status.message)?;
+            let scale = client
+                .get_subresource(&kind, namespace, &reference.name, "scale")
+                .await
+                .map_err(|status| status.message)?;
             Ok(QueryResponse::scale(resource, &scale))
         }
         QueryTarget::Pods { selector, series } => {
-            let path = format!("/namespaces/{namespace}/pods/*/{}", escaped(&series.name));
+            let path = format!("/namespaces/{namespace}/pods/*/{}", escape(&series.name));
             let query = [("labelSelector", selector), ("metricLabelSelector", &series.selector)];
             fetch_metric(aggregator, CUSTOM, series, &path, &query).await
         }
-        QueryTarget::Object { of, series } => {
-            let path = path_of(&*kind_of(aggregator, of)?, namespace, &of.name, series);
+        QueryTarget::Object { of: reference, series } => {
+            let path = path_of(&*kind_of(aggregator, reference)?, namespace, &reference.name, series);
             fetch_metric(aggregator, CUSTOM, series, &path, &[("metricLabelSelector", &series.selector)]).await
         }
         QueryTarget::External { series } => {
-            let path = format!("/namespaces/{namespace}/{}", escaped(&series.name));
+            let path = format!("/namespaces/{namespace}/{}", escape(&series.name));
             fetch_metric(aggregator, EXTERNAL, series, &path, &[("labelSelector", &series.selector)]).await
         }
     }
 }
 
-fn kind_of(aggregator: &Aggregator, of: &Reference) -> Result<Arc<Kind>, String> {
-    let (group, version) = split_api_version(&of.api_version);
-    let kind = aggregator.context.kinds().by_kind(group, if version.is_empty() { "v1" } else { version }, &of.kind);
-    kind.ok_or_else(|| format!("no matches for kind {:?} in version {:?}", of.kind, of.api_version))
+fn kind_of(aggregator: &Aggregator, reference: &Reference) -> Result<Arc<Kind>, String> {
+    let (group, version) = split_api_version(&reference.api_version);
+    let kind =
+        aggregator.context.kinds().by_kind(group, if version.is_empty() { "v1" } else { version }, &reference.kind);
+    kind.ok_or_else(|| format!("no matches for kind {:?} in version {:?}", reference.kind, reference.api_version))
 }
 
 /// The metric path of one object, relative to the group version. For Namespaces, the HPA's own is always used.
 fn path_of(kind: &Kind, namespace: &str, name: &str, series: &MetricSeries) -> String {
-    let metric = escaped(&series.name);
+    let metric = escape(&series.name);
     let plural = if kind.group.is_empty() { kind.plural.clone() } else { format!("{}.{}", kind.plural, kind.group) };
-    let name = escaped(name);
+    let name = escape(name);
     match (plural.as_str(), kind.namespaced) {
         ("namespaces", _) => format!("/namespaces/{namespace}/metrics/{metric}"),
         (_, true) => format!("/namespaces/{namespace}/{plural}/{name}/{metric}"),
@@ -91,7 +94,7 @@ fn path_of(kind: &Kind, namespace: &str, name: &str, series: &MetricSeries) -> S
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
@@ -114,7 +117,7 @@ async fn fetch_metric(
     }
 
     let query = query.iter().filter(|(_, value)| !value.is_empty());
-    let query: Vec<_> = query.map(|(name, value)| format!("{name}={}", escaped(value))).collect();
+    let query: Vec<_> = query.map(|(name, value)| format!("{name}={}", escape(value))).collect();
     let separator = if query.is_empty() { "" } else { "?" };
     let path = format!("{}{path}{separator}{}", service.path(), query.join("&"));
 

@@ -90,17 +90,17 @@ fn servers(state: &State) -> Vec<SocketAddr> {
     let members = store.members();
     let advertised = members
         .iter()
-        .filter(|m| !m.learner && store.is_recently_active(m.id, HEARTBEAT_TIMEOUT))
-        .filter_map(|m| m.client_addr.parse().ok());
-    let mut all: Vec<SocketAddr> = advertised.collect();
-    if all.is_empty() {
-        all.clone_from(&state.config.endpoints);
+        .filter(|member| !member.learner && store.is_recently_active(member.id, HEARTBEAT_TIMEOUT))
+        .filter_map(|member| member.client_addr.parse().ok());
+    let mut addresses: Vec<SocketAddr> = advertised.collect();
+    if addresses.is_empty() {
+        addresses.clone_from(&state.config.endpoints);
     }
     // Pods cannot reach a loopback address, and Endpoints validation rejects it.
-    all.retain(|address| !address.ip().is_loopback());
-    all.sort();
-    all.dedup();
-    all
+    addresses.retain(|address| !address.ip().is_loopback());
+    addresses.sort();
+    addresses.dedup();
+    addresses
 }
 
 /// Reconciles the endpoints while this server is the leader. Runs until the store stops.
@@ -148,7 +148,8 @@ async fn write(client: &Client, servers: &[SocketAddr]) -> Result<(), Status> {
     }
 
     let found = client.list(&slices, &Select::labels("default", SLICES)).await?;
-    for slice in found.items.iter().filter(|s| desired.iter().all(|w| meta::name(w) != meta::name(s))) {
+    for slice in found.items.iter().filter(|slice| desired.iter().all(|wanted| meta::name(wanted) != meta::name(slice)))
+    {
         let options = DeleteOptions::default();
         match client.delete(&slices, "default", meta::name(slice), &options).await {
             Err(status) if status.code() != 404 => return Err(status),

@@ -87,14 +87,14 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
 
 async fn reconcile_once(client: &Client) -> Result<(), Status> {
     let state = &client.state;
-    let all = async |resource: &str| -> Result<Vec<Value>, Status> {
+    let list = async |resource: &str| -> Result<Vec<Value>, Status> {
         let found = state.scan(&keys::prefix_of(GROUP, resource)).await?;
         Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
     };
-    let levels = all("prioritylevelconfigurations").await?;
-    let schemas = all("flowschemas").await?;
+    let levels = list("prioritylevelconfigurations").await?;
+    let schemas = list("flowschemas").await?;
 
-    let exists = |all: &[Value], name: &str| all.iter().any(|object| meta::name(object) == name);
+    let exists = |objects: &[Value], name: &str| objects.iter().any(|object| meta::name(object) == name);
     for (resource, existing, objects) in
         [("prioritylevelconfigurations", &levels, fairness::levels()), ("flowschemas", &schemas, fairness::schemas())]
     {

@@ -119,8 +119,8 @@ impl ApiServer {
 
         match tokio::time::timeout(self.limits().handshake, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => {
-                let peer = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
-                let peer = peer.map(|c| PeerCertificate { der: c.to_vec() });
+                let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+                let peer = peer.map(|certificate| PeerCertificate { der: certificate.to_vec() });
                 if let Some(peer) = &peer {
                     self.state.metrics.client_certificate(&peer.der);
                 }
@@ -143,7 +143,10 @@ impl ApiServer {
     ) where
         S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     {
-        let user = peer.as_ref().filter(|p| !self.is_proxy(p)).and_then(|p| user_of_certificate(&p.der));
+        let user = peer
+            .as_ref()
+            .filter(|certificate| !self.is_proxy(certificate))
+            .and_then(|certificate| user_of_certificate(&certificate.der));
         let has_request = AtomicBool::new(false);
         let in_flight = InFlight::default();
         let first_request = self.limits().first_request;
@@ -164,10 +167,10 @@ impl ApiServer {
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let silent = first_request_timeout(first_request, &has_request);
-        let revoked = self.revoked(origin.peer.as_ref());
+        let revoked = self.wait_until_revoked(origin.peer.as_ref());
         tokio::pin!(silent, revoked);
 
-        let mut leaving = false;
+        let mut is_leaving = false;
         let ended = loop {
             tokio::select! {
                 ended = connection.as_mut() => break ended,
@@ -182,11 +185,11 @@ impl ApiServer {
                 }
                 // Shut down gracefully first, so that no request in transit is lost. Close on the second timeout.
                 () = in_flight.idle(idle), if origin.peer.is_none() => {
-                    tracing::debug!(leaving, "closing idle connection");
-                    if leaving {
+                    tracing::debug!(is_leaving, "closing idle connection");
+                    if is_leaving {
                         return;
                     }
-                    leaving = true;
+                    is_leaving = true;
                     connection.as_mut().graceful_shutdown();
                 }
                 () = shutdown.cancelled() => {
@@ -202,7 +205,7 @@ impl ApiServer {
     }
 
     /// Returns once the connection's certificate is invalid and in-flight requests have had time to report that.
-    async fn revoked(&self, peer: Option<&PeerCertificate>) {
+    async fn wait_until_revoked(&self, peer: Option<&PeerCertificate>) {
         if let (Some(peer), Some(check)) = (peer, &self.state.config.certificates) {
             let mut revocations = check.revocations.clone();
             revocations.mark_unchanged();

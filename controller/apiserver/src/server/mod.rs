@@ -308,7 +308,10 @@ impl ApiServer {
 
     async fn respond_to(&self, request: Request<Body>, certificate: Option<&UserInfo>, address: &str) -> Response {
         if let Some(grpc) = &self.grpc
-            && request.headers().get(CONTENT_TYPE).is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
+            && request
+                .headers()
+                .get(CONTENT_TYPE)
+                .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
         {
             return grpc(request).await;
         }
@@ -323,7 +326,8 @@ impl ApiServer {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method().as_str(), request.uri().path(), &query);
         let is_head = request.method() == Method::HEAD;
-        let accept = request.headers().get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default().to_string();
+        let accept =
+            request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_string();
         let (info, unreadable) = match info {
             Ok(info) => (info, None),
             Err(status) => (RequestInfo::default(), Some(status)),
@@ -498,7 +502,7 @@ impl ApiServer {
     ) -> Result<Response, Status> {
         let state = &self.state;
         let text = |name: http::HeaderName| {
-            parts.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_string()
+            parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_string()
         };
         let agent = manager_of(&text(USER_AGENT));
         let accept = text(ACCEPT);
@@ -571,7 +575,7 @@ pub struct PeerCertificate {
 /// The field manager of a client that does not name one: the first word of its user agent.
 fn manager_of(agent: &str) -> String {
     let word = agent.split('/').next().unwrap_or_default();
-    let clean: String = word.chars().filter(|c| !c.is_control()).take(128).collect();
+    let clean: String = word.chars().filter(|character| !character.is_control()).take(128).collect();
     if clean.is_empty() { "unknown".into() } else { clean }
 }
 

@@ -29,14 +29,14 @@ impl ContinueToken {
     }
 
     pub fn encode(&self) -> String {
-        let revision = self.revision.map_or(-1, |r| r as i64);
+        let revision = self.revision.map_or(-1, |revision| revision as i64);
         B64.encode(json!({"v": "meta.k8s.io/v1", "rv": revision, "start": self.start, "since": self.since}).to_string())
     }
 
     /// The error is the message for the client.
     pub fn decode(text: &str) -> Result<Self, String> {
         let invalid = |reason: String| format!("invalid continue token: continue key is not valid: {reason}");
-        let bytes = B64.decode(text).map_err(|e| invalid(base64_problem(&e, text)))?;
+        let bytes = B64.decode(text).map_err(|error| invalid(base64_problem(&error, text)))?;
         let value: Value = skiff_json::from_slice(&bytes).map_err(|_| invalid(json_problem(&bytes)))?;
         if value.get("v").and_then(Value::as_str) != Some("meta.k8s.io/v1") {
             return Err(invalid("server does not recognize this encoded version".into()));
@@ -46,7 +46,7 @@ impl ContinueToken {
         if revision == 0 {
             return Err(invalid("incorrect encoded start resourceVersion (version meta.k8s.io/v1)".into()));
         }
-        if start.is_empty() || start.starts_with('/') || start.split('/').any(|p| p == "..") {
+        if start.is_empty() || start.starts_with('/') || start.split('/').any(|part| part == "..") {
             return Err(invalid("encoded start key empty or not relative".into()));
         }
         // Tokens from older servers have no timestamp.
@@ -65,7 +65,7 @@ fn base64_problem(error: &base64::DecodeError, text: &str) -> String {
 
 /// Formats a JSON error in Go's wording.
 fn json_problem(bytes: &[u8]) -> String {
-    match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
+    match bytes.iter().find(|byte| !byte.is_ascii_whitespace()) {
         None => "unexpected end of JSON input".into(),
         Some(b'{') => "unexpected end of JSON input".into(),
         Some(other) => format!("invalid character '{}' looking for beginning of value", *other as char),

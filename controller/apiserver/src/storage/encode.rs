@@ -39,17 +39,20 @@ impl Stored {
         write_string(&mut out, api_version);
 
         out.extend_from_slice(b",\"metadata\":{");
-        let mut first = true;
+        let mut is_first = true;
         if let Some(metadata) = object.get("metadata").and_then(Value::as_object) {
-            for (key, value) in metadata.iter().filter(|(k, _)| !matches!(k.as_str(), "resourceVersion" | "selfLink")) {
-                field(&mut out, key, value, &mut first);
+            for (key, value) in
+                metadata.iter().filter(|(key, _)| !matches!(key.as_str(), "resourceVersion" | "selfLink"))
+            {
+                field(&mut out, key, value, &mut is_first);
             }
         }
         out.push(b'}');
 
-        first = false;
-        for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "kind" | "apiVersion" | "metadata")) {
-            field(&mut out, key, value, &mut first);
+        is_first = false;
+        for (key, value) in object.iter().filter(|(key, _)| !matches!(key.as_str(), "kind" | "apiVersion" | "metadata"))
+        {
+            field(&mut out, key, value, &mut is_first);
         }
         out.push(b'}');
 
@@ -80,7 +83,7 @@ impl Stored {
 
     /// The offset of `"metadata":{`. Kind and apiVersion precede it and cannot contain these bytes unescaped.
     fn metadata_at(&self) -> Option<usize> {
-        self.bytes.windows(METADATA.len()).position(|w| w == METADATA)
+        self.bytes.windows(METADATA.len()).position(|window| window == METADATA)
     }
 
     /// Appends the object as JSON. Without `typed`, kind and apiVersion are left out, as in lists of built-in kinds.

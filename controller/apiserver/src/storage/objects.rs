@@ -206,7 +206,7 @@ impl ObjectStore {
         });
         let mut done = match (encrypted_key, &self.encryption.plan) {
             (Some(key), Some(following)) => self.txn_by_plan(txn, key, following.clone()).await?,
-            (Some(_), None) => self.submit(self.sealed(txn)?).await?,
+            (Some(_), None) => self.submit(self.encrypt_values(txn)?).await?,
             (None, _) => self.submit(txn).await?,
         };
         for response in &mut done.responses {
@@ -225,12 +225,12 @@ impl ObjectStore {
     async fn txn_by_plan(&self, txn: Txn, key: String, mut following: PlanGuard) -> Result<TxnResponse, Error> {
         let attempts = async {
             loop {
-                let Ok(follows) = following.follows.wait_for(Option::is_some).await.map(|r| *r) else {
+                let Ok(follows) = following.follows.wait_for(Option::is_some).await.map(|state| *state) else {
                     return Err(Error::Store(skiff_store::Error::Stopped));
                 };
                 let follows = follows.unwrap_or_default();
 
-                let mut sealed = self.sealed(txn.clone())?;
+                let mut sealed = self.encrypt_values(txn.clone())?;
                 sealed.compare.push(Compare::mod_revision(following.plan, follows));
                 let plan = RangeRequest { range: KeyRange::key(following.plan), ..Default::default() };
                 sealed.failure.push(Op::Range(plan));
@@ -252,7 +252,7 @@ impl ObjectStore {
         tokio::time::timeout(KEY_WAIT_TIMEOUT, attempts).await.unwrap_or(Err(Error::NotReady { key }))
     }
 
-    fn sealed(&self, mut txn: Txn) -> Result<Txn, Error> {
+    fn encrypt_values(&self, mut txn: Txn) -> Result<Txn, Error> {
         txn.success.iter_mut().chain(&mut txn.failure).try_for_each(|op| self.seal(op))?;
         Ok(txn)
     }
@@ -305,12 +305,12 @@ fn open_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
     if now.is_none() && before.is_none() {
         return Ok(None);
     }
-    let with = |kv: &Arc<KeyValue>, open: Option<Bytes>| match open {
+    let with_value = |kv: &Arc<KeyValue>, open: Option<Bytes>| match open {
         Some(value) => Arc::new(KeyValue { value, ..KeyValue::clone(kv) }),
         None => kv.clone(),
     };
-    let prev = event.prev.as_ref().map(|kv| with(kv, before));
-    Ok(Some(Event::new(event.kind, with(&event.kv, now), prev)))
+    let prev = event.prev.as_ref().map(|kv| with_value(kv, before));
+    Ok(Some(Event::new(event.kind, with_value(&event.kv, now), prev)))
 }
 
 /// Formats a store key for error messages.

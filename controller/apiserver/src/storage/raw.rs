@@ -70,8 +70,8 @@ impl RawItems {
 
     /// The memory that the decrypted list owns. Plaintext objects that are shared with the store are not counted.
     pub fn own_bytes(&self) -> usize {
-        let own = self.items.iter().filter(|item| item.bytes.is_unique()).map(|item| item.bytes.len());
+        let unshared_sizes = self.items.iter().filter(|item| item.bytes.is_unique()).map(|item| item.bytes.len());
         let sealed = self.sealed.iter().map(|(_, kv)| kv.value.len());
-        self.items.len() * size_of::<Stored>() + own.sum::<usize>() + sealed.sum::<usize>()
+        self.items.len() * size_of::<Stored>() + unshared_sizes.sum::<usize>() + sealed.sum::<usize>()
     }
 }

@@ -136,7 +136,7 @@ impl<I: Index> WatchCache<I> {
             return Ok(());
         }
         self.inner.nudge.notify_one();
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached.wait_for(|r| *r >= wanted)).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached.wait_for(|revision| *revision >= wanted)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Status::service_unavailable(
                 "this server's cache did not catch up with the store within 10 s; retry, or use another server",

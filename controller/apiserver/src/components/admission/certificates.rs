@@ -29,12 +29,12 @@ pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
     }
     let before = admission.old.map(|old| meta::list_at(old, &["status", "conditions"]).to_vec()).unwrap_or_default();
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
-    for condition in conditions.into_iter().flatten().filter(|c| c.is_object()) {
-        let same = |c: &&Value| c["type"] == condition["type"] && c["status"] == condition["status"];
-        let was = before.iter().find(same);
+    for condition in conditions.into_iter().flatten().filter(|condition| condition.is_object()) {
+        let is_same = |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
+        let old_condition = before.iter().find(is_same);
         for key in ["lastUpdateTime", "lastTransitionTime"] {
             if meta::str_at(condition, &[key]).is_empty() {
-                let previous = was.and_then(|w| w.get(key)).filter(|t| !t.is_null());
+                let previous = old_condition.and_then(|old| old.get(key)).filter(|time| !time.is_null());
                 condition[key] = previous.cloned().unwrap_or_else(|| json!(meta::format_time(now)));
             }
         }

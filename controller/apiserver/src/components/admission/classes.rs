@@ -11,7 +11,7 @@ use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 
 /// All objects of a cluster-scoped kind.
-async fn all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
+async fn list_all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
     let found = context.scan(&keys::prefix_of(group, resource)).await?;
     Ok(found.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
@@ -23,7 +23,7 @@ async fn default_of(
     resource: &str,
     annotation: &str,
 ) -> Result<Option<String>, Status> {
-    let mut marked = all(context, group, resource).await?;
+    let mut marked = list_all(context, group, resource).await?;
     marked.retain(|class| meta::annotation(class, annotation) == Some("true"));
     marked.sort_by(|a, b| {
         let by_age = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
@@ -98,7 +98,7 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
 
 /// The priority class for pods that do not specify one.
 pub async fn default_priority(context: &Context) -> Result<Option<Value>, Status> {
-    let mut marked = all(context, "scheduling.k8s.io", "priorityclasses").await?;
+    let mut marked = list_all(context, "scheduling.k8s.io", "priorityclasses").await?;
     marked.retain(|class| meta::bool_at(class, &["globalDefault"]));
     // If several are marked as default, the lowest priority wins.
     Ok(marked.into_iter().min_by_key(|class| meta::i64_at(class, &["value"])))
@@ -129,7 +129,9 @@ pub async fn one_default_priority(admission: &Admission<'_>, object: &Value) -> 
 pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {
     let reject = |pod: &Value, reason: String| Err(admission.forbidden(meta::name(pod), &reason));
     let name = meta::str_at(pod, &["spec", "runtimeClassName"]).to_string();
-    let own = meta::at(pod, &["spec", "overhead"]).filter(|o| o.as_object().is_some_and(|m| !m.is_empty())).cloned();
+    let pod_overhead = meta::at(pod, &["spec", "overhead"])
+        .filter(|overhead| overhead.as_object().is_some_and(|amounts| !amounts.is_empty()))
+        .cloned();
     if name.is_empty() {
         return Ok(());
     }
@@ -139,8 +141,8 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     };
     let class = class.decode();
     let overhead = meta::at(&class, &["overhead", "podFixed"]).cloned();
-    match (&own, &overhead) {
-        (Some(own), Some(fixed)) if own != fixed => {
+    match (&pod_overhead, &overhead) {
+        (Some(pod_overhead), Some(fixed)) if pod_overhead != fixed => {
             return reject(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
         }
 
@@ -149,12 +151,12 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     }
     let mut selector = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     for (key, value) in meta::map_at(&class, &["scheduling", "nodeSelector"]).into_iter().flatten() {
-        let text = |v: &Value| v.as_str().unwrap_or_default().to_string();
-        if let Some(own) = selector.get(key).filter(|own| *own != value) {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
+        if let Some(pod_value) = selector.get(key).filter(|pod_value| *pod_value != value) {
             let reason = format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
                 text(value),
-                text(own)
+                text(pod_value)
             );
             return reject(pod, reason);
         }
@@ -180,7 +182,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
     let call = &admission.call;
     let is_new_pod =
         admission.operation == Operation::Create && call.kind.is("", "Pod") && call.info.subresource.is_empty();
-    let Some(own) = meta::at(pod, &["spec", "overhead"]).filter(|_| is_new_pod) else { return Ok(()) };
+    let Some(pod_overhead) = meta::at(pod, &["spec", "overhead"]).filter(|_| is_new_pod) else { return Ok(()) };
     let class = match meta::str_at(pod, &["spec", "runtimeClassName"]) {
         "" => None,
         name => {
@@ -189,7 +191,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
         }
     };
     let reason = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
-        Some(fixed) if fixed == own => return Ok(()),
+        Some(fixed) if fixed == pod_overhead => return Ok(()),
         Some(_) => "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",
         None => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
     };

@@ -87,10 +87,10 @@ fn role_attributes(verb: &str, resource: &str, name: &str, namespace: &str) -> A
 
 /// All permissions. An aggregated role can acquire any rule, so its author must hold them all.
 fn everything() -> Vec<Rule> {
-    let all = || vec!["*".to_string()];
+    let wildcard = || vec!["*".to_string()];
     vec![
-        Rule { verbs: all(), api_groups: all(), resources: all(), ..Default::default() },
-        Rule { verbs: all(), non_resource_urls: all(), ..Default::default() },
+        Rule { verbs: wildcard(), api_groups: wildcard(), resources: wildcard(), ..Default::default() },
+        Rule { verbs: wildcard(), non_resource_urls: wildcard(), ..Default::default() },
     ]
 }
 

@@ -28,7 +28,7 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
 
     let old = stored.map(Stored::decode);
     let wanted = names(&kind.kind, object);
-    let mut had = old.as_ref().map(|old| names(&kind.kind, old)).unwrap_or_default();
+    let mut old_names = old.as_ref().map(|old| names(&kind.kind, old)).unwrap_or_default();
 
     let is_own =
         kind.is(NETWORKING, "Ingress") && call.info.subresource.is_empty() && is_own_ingress(context, object).await?;
@@ -36,11 +36,11 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
         && is_own
         && !is_own_ingress(context, old).await?
     {
-        had.clear();
+        old_names.clear();
     }
 
     let now = context.now().as_second();
-    let recent = match is_own && !wanted.is_subset(&had) {
+    let recent = match is_own && !wanted.is_subset(&old_names) {
         true => recent_claims(context, call.key_namespace(), now).await?,
         false => BTreeMap::new(),
     };
@@ -50,7 +50,7 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
     // Times have one-second resolution. A later claim in the same second must still get a later time.
     let since = |name: &String| {
         let rivals = wildcards_over(name).chain([name.clone()]).filter_map(|host| recent.get(&host));
-        if had.contains(name) { times.since(name) } else { rivals.max().map_or(now, |at| at + 1) }
+        if old_names.contains(name) { times.since(name) } else { rivals.max().map_or(now, |at| at + 1) }
     };
     if let Some(value) = times.annotation(wanted.iter().map(|name| (name.as_str(), since(name)))) {
         meta::set_annotation(object, CLAIMED_AT, &value);
@@ -101,8 +101,8 @@ fn names(kind: &str, object: &Value) -> BTreeSet<String> {
 /// The hosts that Ingresses of other namespaces claimed in this second, with the time of each claim.
 async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<BTreeMap<String, i64>, Status> {
     let second = jiff::Timestamp::from_second(now).map(meta::format_time).unwrap_or_default();
-    let all = context.scan(&keys::prefix_of(NETWORKING, "ingresses")).await?;
-    let texts = all.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.value).ok());
+    let ingresses = context.scan(&keys::prefix_of(NETWORKING, "ingresses")).await?;
+    let texts = ingresses.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.value).ok());
     let candidates = texts.filter(|text| text.contains(&second) || text.contains(CLAIMED_AT));
     let mut recent = BTreeMap::new();
     for other in candidates.filter_map(|text| skiff_json::from_str::<Value>(text).ok()) {

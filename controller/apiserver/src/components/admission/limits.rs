@@ -47,8 +47,8 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
         return Ok(());
     }
     for range in ranges(&admission.chain.context, admission.call.namespace()).await? {
-        if let Some(all) = aggregate(limits::violations(object, &range).into_iter()) {
-            return Err(admission.forbidden(meta::name(object), &all));
+        if let Some(message) = aggregate(limits::violations(object, &range).into_iter()) {
+            return Err(admission.forbidden(meta::name(object), &message));
         }
     }
     Ok(())

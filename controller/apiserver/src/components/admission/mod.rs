@@ -167,9 +167,11 @@ impl Admission<'_> {
         }
         let user = self.call.user.to_value();
         for key in ["username", "uid", "groups", "extra"] {
-            match user.get(key).filter(|v| !v.is_null()) {
+            match user.get(key).filter(|value| !value.is_null()) {
                 Some(value) => object["spec"][key] = value.clone(),
-                None => drop(object["spec"].as_object_mut().and_then(|spec| spec.shift_remove(key))),
+                None => {
+                    object["spec"].as_object_mut().and_then(|spec| spec.shift_remove(key));
+                }
             }
         }
     }

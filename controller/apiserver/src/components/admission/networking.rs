@@ -80,9 +80,9 @@ fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
 
 /// A load balancer's own addresses. Those with a list of ports are nodes' addresses, which all load balancers share.
 fn assigned_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
-    let own =
+    let balancer_ips =
         list_at(service, &["status", "loadBalancer", "ingress"]).iter().filter(|ingress| ingress["ports"].is_null());
-    own.filter_map(|ingress| ingress["ip"].as_str()?.parse().ok())
+    balancer_ips.filter_map(|ingress| ingress["ip"].as_str()?.parse().ok())
 }
 
 /// Why a Service may not have an external IP, or a port on one, that this write adds.
@@ -105,8 +105,8 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
 
     let mut pooled: BTreeSet<_> =
         admission.chain.context.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
-    let all = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;
-    for other in all.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok()) {
+    let services = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;
+    for other in services.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok()) {
         if meta::namespace(&other) == admission.call.key_namespace() {
             for ip in assigned_ips(&other) {
                 pooled.retain(|pooled_ip| **pooled_ip != ip);

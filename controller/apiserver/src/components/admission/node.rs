@@ -20,8 +20,8 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// its conditions.
 pub fn taint_until_ready(node: &mut Value) {
     let mut taints = meta::list_at(node, &["spec", "taints"]).to_vec();
-    let has = taints.iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule");
-    if has || !node.is_object() {
+    let has_taint = taints.iter().any(|taint| taint["key"] == NOT_READY && taint["effect"] == "NoSchedule");
+    if has_taint || !node.is_object() {
         return;
     }
     taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
@@ -33,10 +33,11 @@ pub fn taint_until_ready(node: &mut Value) {
 
 /// The restricted labels that differ, in order.
 fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
-    let labels = |v: &Value| meta::labels(v).cloned().unwrap_or_default();
+    let labels = |object: &Value| meta::labels(object).cloned().unwrap_or_default();
     let old = labels(old);
     let new = labels(new);
-    let changed: BTreeSet<&String> = old.keys().chain(new.keys()).filter(|k| old.get(*k) != new.get(*k)).collect();
+    let changed: BTreeSet<&String> =
+        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
     changed.into_iter().filter(|label| is_restricted(label)).cloned().collect()
 }
 
@@ -57,8 +58,8 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
             ("", Operation::Create) => {
                 let key = keys::object_of("", "nodes", "", node);
                 let stored = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
-                let own = stored.map(|found| found.decode());
-                mirror_pod(node, object, own.as_ref().map(meta::uid))
+                let own_node = stored.map(|found| found.decode());
+                mirror_pod(node, object, own_node.as_ref().map(meta::uid))
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),
             ("status", Operation::Update) => pod_status(node, object, old),
@@ -80,8 +81,8 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
 }
 
 fn on_node(node: &str, pod: &Value, action: &str) -> Option<String> {
-    let there = meta::str_at(pod, &["spec", "nodeName"]) == node;
-    (!there).then(|| format!("node {node:?} can only {action} with spec.nodeName set to itself"))
+    let is_on_node = meta::str_at(pod, &["spec", "nodeName"]) == node;
+    (!is_on_node).then(|| format!("node {node:?} can only {action} with spec.nodeName set to itself"))
 }
 
 fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &Value) -> Option<String> {
@@ -90,8 +91,9 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
     }
 
     let labels = changed_labels(old, new).join(", ");
-    let differs =
-        |path: &[&str]| meta::at(new, path).filter(|v| !v.is_null()) != meta::at(old, path).filter(|v| !v.is_null());
+    let differs = |path: &[&str]| {
+        meta::at(new, path).filter(|value| !value.is_null()) != meta::at(old, path).filter(|value| !value.is_null())
+    };
     match operation {
         Operation::Delete => Some(format!("node {node:?} is not allowed to delete itself")),
         // The hash proves ownership of the name, so a stolen certificate must not be able to change it.
@@ -127,20 +129,20 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         return Some(reason);
     }
 
-    let only = |qualifier: &str| {
+    let owner_error = |qualifier: &str| {
         Some(format!("node {node:?} can only create pods with {qualifier} owner reference set to itself"))
     };
     let owner = match meta::owner_references(pod) {
-        [] => return only("an"),
+        [] => return owner_error("an"),
         [owner] => owner,
-        _ => return only("a single"),
+        _ => return owner_error("a single"),
     };
     let is = |key: &str, value: &str| meta::str_at(owner, &[key]) == value;
     if !is("apiVersion", "v1") || !is("kind", "Node") || !is("name", node) {
-        return only("an");
+        return owner_error("an");
     }
     if owner["controller"] != true {
-        return only("a controller");
+        return owner_error("a controller");
     }
     if owner["blockOwnerDeletion"] == true {
         return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
@@ -159,11 +161,11 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
     if !meta::list_at(pod, &["spec", "resourceClaims"]).is_empty() {
         named.push("resourceclaims");
     }
-    let sources = || volumes.iter().flat_map(|v| meta::list_at(v, &["projected", "sources"]));
-    if sources().any(|s| s.get("serviceAccountToken").is_some_and(|t| !t.is_null())) {
+    let sources = || volumes.iter().flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
+    if sources().any(|source| source.get("serviceAccountToken").is_some_and(|token| !token.is_null())) {
         named.push("serviceaccounts");
     }
-    if sources().any(|s| s.get("clusterTrustBundle").is_some_and(|t| !t.is_null())) {
+    if sources().any(|source| source.get("clusterTrustBundle").is_some_and(|bundle| !bundle.is_null())) {
         named.push("clustertrustbundles");
     }
 
@@ -178,11 +180,11 @@ fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
     if let Some(reason) = on_node(node, old, "update pod status for pods") {
         return Some(reason);
     }
-    let map = |v: Option<&Map>| v.cloned().unwrap_or_default();
+    let map = |fields: Option<&Map>| fields.cloned().unwrap_or_default();
     if map(meta::labels(new)) != map(meta::labels(old)) {
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }
-    let claims = |v: &Value| meta::list_at(v, &["status", "resourceClaimStatuses"]).to_vec();
+    let claims = |object: &Value| meta::list_at(object, &["status", "resourceClaimStatuses"]).to_vec();
     if claims(new) != claims(old) {
         return Some(format!("node {node:?} cannot update resource claim statues"));
     }
@@ -203,8 +205,8 @@ fn claim_status(node: &str, sub: &str, new: &Value, old: &Value) -> Option<Strin
     if sub != "status" {
         return Some("may only update PVC status".into());
     }
-    let rest = |v: &Value| {
-        let mut rest = v.clone();
+    let rest = |object: &Value| {
+        let mut rest = object.clone();
         meta::unset(&mut rest, "resourceVersion");
         meta::unset(&mut rest, "managedFields");
         if let Some(status) = rest.get_mut("status").and_then(Value::as_object_mut) {
@@ -238,7 +240,11 @@ pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
     let subject = &request.certification_request_info.subject;
     let name = subject.iter_common_name().next()?.as_str().ok()?.to_string();
-    let groups = subject.iter_organization().map(|o| o.as_str().map(String::from)).collect::<Result<_, _>>().ok()?;
+    let groups = subject
+        .iter_organization()
+        .map(|organization| organization.as_str().map(String::from))
+        .collect::<Result<_, _>>()
+        .ok()?;
     Some((name, groups))
 }
 
@@ -290,9 +296,10 @@ pub fn token(
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return reject("node may only request 0 or 1 audiences"),
     };
-    let sources =
-        meta::list_at(pod, &["spec", "volumes"]).iter().flat_map(|v| meta::list_at(v, &["projected", "sources"]));
-    let mut tokens = sources.filter_map(|s| s.get("serviceAccountToken").filter(|t| t.is_object()));
+    let sources = meta::list_at(pod, &["spec", "volumes"])
+        .iter()
+        .flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
+    let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken").filter(|token| token.is_object()));
     if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted)
         || driver_audiences.iter().any(|audience| audience == wanted)
     {

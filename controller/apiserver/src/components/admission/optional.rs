@@ -104,8 +104,8 @@ impl OptionalPlugins {
             for plugin in config.plugins {
                 let name = plugin.name.clone();
                 let selectors = plugin.selectors(path).with_context(|| format!("plugins: {name}"))?;
-                if let Some(all) = &mut plugins.node_selectors {
-                    all.extend(selectors);
+                if let Some(known_selectors) = &mut plugins.node_selectors {
+                    known_selectors.extend(selectors);
                 }
             }
         }
@@ -199,14 +199,14 @@ fn tolerate_extended(pod: &mut Value) {
 
 /// Merges the namespace's node selector with the pod's.
 pub(super) fn select_nodes(pod: &Value, required: &Labels, allowed: &Labels) -> Result<Map, &'static str> {
-    let mut own = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
-    if required.iter().any(|(key, value)| own.get(key).is_some_and(|own| own != value)) {
+    let mut pod_selector = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
+    if required.iter().any(|(key, value)| pod_selector.get(key).is_some_and(|pod_value| pod_value != value)) {
         return Err("pod node label selector conflicts with its namespace node label selector");
     }
-    own.extend(required.iter().map(|(key, value)| (key.clone(), json!(value))));
+    pod_selector.extend(required.iter().map(|(key, value)| (key.clone(), json!(value))));
     let is_allowed = |(key, value): (&String, &Value)| allowed.get(key).is_some_and(|allowed| value == allowed);
-    match allowed.is_empty() || own.iter().all(is_allowed) {
-        true => Ok(own),
+    match allowed.is_empty() || pod_selector.iter().all(is_allowed) {
+        true => Ok(pod_selector),
         false => Err("pod node label selector labels conflict with its namespace whitelist"),
     }
 }

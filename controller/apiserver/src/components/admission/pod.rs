@@ -72,8 +72,8 @@ fn mount_token(pod: &mut Value, outside: &Environment) {
     let volumes = meta::list_at(pod, &["spec", "volumes"]).to_vec();
     let existing = volumes
         .iter()
-        .map(|v| meta::str_at(v, &["name"]))
-        .find(|n| n.starts_with("kube-api-access-"))
+        .map(|volume| meta::str_at(volume, &["name"]))
+        .find(|name| name.starts_with("kube-api-access-"))
         .map(String::from);
     let name = existing.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(outside)));
 
@@ -82,7 +82,7 @@ fn mount_token(pod: &mut Value, outside: &Environment) {
         let Some(containers) = pod["spec"].get_mut(list).and_then(Value::as_array_mut) else { continue };
         for container in containers {
             let mounts = meta::list_at(container, &["volumeMounts"]);
-            if mounts.iter().any(|m| meta::str_at(m, &["mountPath"]) == TOKEN_PATH) {
+            if mounts.iter().any(|mount| meta::str_at(mount, &["mountPath"]) == TOKEN_PATH) {
                 continue;
             }
             is_needed = true;
@@ -114,20 +114,20 @@ pub fn default_tolerations(pod: &mut Value) {
     }
 
     let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
-    let given = tolerations.len();
+    let original_count = tolerations.len();
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-        let covered = tolerations.iter().any(|t| {
-            let tolerated_key = meta::str_at(t, &["key"]);
-            let effect = meta::str_at(t, &["effect"]);
+        let is_tolerated = tolerations.iter().any(|toleration| {
+            let tolerated_key = meta::str_at(toleration, &["key"]);
+            let effect = meta::str_at(toleration, &["effect"]);
             (tolerated_key == key || tolerated_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
         });
-        if !covered {
+        if !is_tolerated {
             tolerations
                 .push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}));
         }
     }
 
-    if tolerations.len() > given {
+    if tolerations.len() > original_count {
         pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
 }
@@ -166,22 +166,22 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         }
     };
 
-    if let Some(given) = meta::i64_at(pod, &["spec", "priority"])
-        && given != value
+    if let Some(requested) = meta::i64_at(pod, &["spec", "priority"])
+        && requested != value
     {
         let reason = format!(
-            "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed \
+            "the integer value of priority ({requested}) must not be provided in pod spec; priority admission controller computed \
              {value} from the given PriorityClass name"
         );
         return Err(admission.forbidden(meta::name(pod), &reason));
     }
     pod["spec"]["priority"] = json!(value);
 
-    if let Some(given) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
-        && given != policy
+    if let Some(requested) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
+        && requested != policy
     {
         let reason = format!(
-            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
+            "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; priority admission controller \
              computed {policy} from the given PriorityClass name"
         );
         return Err(admission.forbidden(meta::name(pod), &reason));

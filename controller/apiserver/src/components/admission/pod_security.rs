@@ -63,9 +63,9 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
 /// can be relabelled and deleted.
 fn changes_code(old: &Value, new: &Value) -> bool {
     let images = |pod| {
-        let all =
+        let containers =
             ["containers", "initContainers", "ephemeralContainers"].map(|list| meta::list_at(pod, &["spec", list]));
-        all.into_iter().flatten().map(|container| meta::str_at(container, &["image"]))
+        containers.into_iter().flatten().map(|container| meta::str_at(container, &["image"]))
     };
     let is_profile = |key: &str| {
         key.starts_with("container.apparmor.security.beta.kubernetes.io/")
@@ -112,7 +112,7 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
         let others = match names.len() - 1 {
             0 => String::new(),
             1 => " (and 1 other pod)".into(),
-            more => format!(" (and {more} other pods)"),
+            other_count => format!(" (and {other_count} other pods)"),
         };
         admission.call.warn(format!("{first}{others}: {faults}"));
     }
@@ -120,5 +120,5 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
 }
 
 fn reasons(violations: &[Violation]) -> String {
-    violations.iter().map(|v| v.reason.as_str()).collect::<Vec<_>>().join(", ")
+    violations.iter().map(|violation| violation.reason.as_str()).collect::<Vec<_>>().join(", ")
 }

@@ -39,22 +39,31 @@ impl<P> Default for Table<P> {
 
 impl<P> Table<P> {
     fn active(&self) -> Vec<BoundPolicy<P>> {
-        let bindings = |name: &str| self.bindings.values().filter(|b| b.policy == name).cloned().collect::<Vec<_>>();
-        let all = self.policies.iter().map(|(name, policy)| (policy.clone(), bindings(name)));
-        all.filter(|(_, bindings)| !bindings.is_empty()).collect()
+        let bindings =
+            |name: &str| self.bindings.values().filter(|binding| binding.policy == name).cloned().collect::<Vec<_>>();
+        let bound_policies = self.policies.iter().map(|(name, policy)| (policy.clone(), bindings(name)));
+        bound_policies.filter(|(_, bindings)| !bindings.is_empty()).collect()
     }
 
     fn bind(&mut self, name: &str, object: Option<&Value>) {
         match object {
-            Some(object) => drop(self.bindings.insert(name.into(), Arc::new(Binding::read(object)))),
-            None => drop(self.bindings.remove(name)),
+            Some(object) => {
+                self.bindings.insert(name.into(), Arc::new(Binding::read(object)));
+            }
+            None => {
+                self.bindings.remove(name);
+            }
         }
     }
 
     fn put(&mut self, name: &str, policy: Option<P>) {
         match policy {
-            Some(policy) => drop(self.policies.insert(name.into(), Arc::new(policy))),
-            None => drop(self.policies.remove(name)),
+            Some(policy) => {
+                self.policies.insert(name.into(), Arc::new(policy));
+            }
+            None => {
+                self.policies.remove(name);
+            }
         }
     }
 }

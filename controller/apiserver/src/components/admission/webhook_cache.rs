@@ -33,7 +33,9 @@ impl Index for Table {
             _ => return,
         };
         match object.map(skiff_json::from_slice::<Value>) {
-            None => drop(configurations.by_name.remove(name)),
+            None => {
+                configurations.by_name.remove(name);
+            }
             Some(Ok(configuration)) => {
                 let webhooks = Webhook::all(&configuration).into_iter().map(Arc::new).collect();
                 configurations.by_name.insert(name.to_string(), webhooks);

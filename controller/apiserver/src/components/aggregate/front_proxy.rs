@@ -51,8 +51,8 @@ impl FrontProxy {
         };
         let ca = Ca::load(authority(store).await.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
         let pair = ca.issue(&Subject::User { name: NAME.into(), group: None }).map_err(|error| failed(&error))?;
-        let own = ReloadableCert::new(pair).map_err(|error| failed(&error))?;
-        let credentials = Arc::new(ProxyCredentials { authority: ca.certificate().to_owned(), own });
+        let client_cert = ReloadableCert::new(pair).map_err(|error| failed(&error))?;
+        let credentials = Arc::new(ProxyCredentials { authority: ca.certificate().to_owned(), own: client_cert });
         *cached = Some(credentials.clone());
         Ok(credentials)
     }

@@ -20,14 +20,14 @@ const PAGE_SIZE: usize = 500;
 /// # Errors
 /// Objects remain, or a server's discovery failed. Namespace deletion then waits, as upstream.
 pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace: &str) -> Result<(), Status> {
-    let all = aggregated_groups(aggregator).await;
-    let emptied = all.iter().map(|other| async move {
+    let groups = aggregated_groups(aggregator).await;
+    let emptied = groups.iter().map(|other| async move {
         let service = &other.service;
         let unknown = || format!("discovery failed for {}: its server does not respond", service.path());
         let document = other.document.as_ref().ok_or_else(unknown)?;
         for resource in document.resources.iter().filter(|resource| is_deletable(resource)) {
             let path = format!("{}/namespaces/{namespace}/{}", service.path(), meta::str_at(resource, &["resource"]));
-            delete_all(aggregator, service, user, &path, has(resource, "deletecollection")).await?;
+            delete_all(aggregator, service, user, &path, supports_verb(resource, "deletecollection")).await?;
         }
         Ok::<_, String>(())
     });
@@ -38,10 +38,12 @@ pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace:
 /// Whether the resource is namespaced and deletable. Read-only resources, such as metrics and reviews, need no cleanup.
 fn is_deletable(resource: &Value) -> bool {
     let is_namespaced = meta::str_at(resource, &["scope"]) == "Namespaced";
-    is_namespaced && has(resource, "list") && (has(resource, "deletecollection") || has(resource, "delete"))
+    is_namespaced
+        && supports_verb(resource, "list")
+        && (supports_verb(resource, "deletecollection") || supports_verb(resource, "delete"))
 }
 
-fn has(resource: &Value, verb: &str) -> bool {
+fn supports_verb(resource: &Value, verb: &str) -> bool {
     meta::list_at(resource, &["verbs"]).iter().any(|known| known == verb)
 }
 
@@ -67,7 +69,9 @@ async fn delete_all(
     }
 
     match has_delete_collection {
-        true => drop(send(Method::DELETE, path).await?),
+        true => {
+            send(Method::DELETE, path).await?;
+        }
         false => {
             for name in &names {
                 send(Method::DELETE, &format!("{path}/{name}")).await?;

@@ -22,22 +22,26 @@ fn is_delegated(service: &ApiService) -> bool {
 
 #[derive(Default)]
 struct Table {
-    all: BTreeMap<String, Arc<ApiService>>,
+    by_name: BTreeMap<String, Arc<ApiService>>,
     /// The APIServices of extension servers. Every request scans this short list.
     aggregated: Vec<Arc<ApiService>>,
 }
 
 impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
-        let was_available = self.all.get(name).is_some_and(|service| service.is_available);
+        let was_available = self.by_name.get(name).is_some_and(|service| service.is_available);
         match object.map(skiff_json::from_slice::<Value>) {
-            None => drop(self.all.remove(name)),
-            Some(Ok(object)) => drop(self.all.insert(name.to_owned(), Arc::new(ApiService::read(&object)))),
+            None => {
+                self.by_name.remove(name);
+            }
+            Some(Ok(object)) => {
+                self.by_name.insert(name.to_owned(), Arc::new(ApiService::read(&object)));
+            }
             Some(Err(error)) => {
                 return tracing::error!("failed to parse APIService {name}: {error}; keeping the previous version");
             }
         }
-        match self.all.get(name).filter(|service| is_delegated(service)) {
+        match self.by_name.get(name).filter(|service| is_delegated(service)) {
             Some(service) => OUTAGES.add(&[("name", name)], u64::from(was_available && !service.is_available)),
             None => OUTAGES.forget("name", name),
         }
@@ -45,7 +49,7 @@ impl Index for Table {
         let is_aggregated = |service: &&Arc<ApiService>| {
             is_delegated(service) && (service.is_available || service.name != "v1beta1.metrics.k8s.io")
         };
-        self.aggregated = self.all.values().filter(is_aggregated).cloned().collect();
+        self.aggregated = self.by_name.values().filter(is_aggregated).cloned().collect();
     }
 }
 
@@ -69,11 +73,11 @@ impl ApiServices {
         let mut previous = BTreeMap::new();
         while reached.changed().await.is_ok() {
             let is_same = self.table.with(|table| {
-                let same = table.all == previous;
-                if !same {
-                    previous.clone_from(&table.all);
+                let is_unchanged = table.by_name == previous;
+                if !is_unchanged {
+                    previous.clone_from(&table.by_name);
                 }
-                same
+                is_unchanged
             });
             if !is_same {
                 self.changed.send_replace(());
@@ -96,12 +100,12 @@ impl ApiServices {
     }
 
     pub fn all(&self) -> Vec<Arc<ApiService>> {
-        self.table.with(|table| table.all.values().cloned().collect())
+        self.table.with(|table| table.by_name.values().cloned().collect())
     }
 
     /// The APIServices that name an extension server, including one for which this server stands in.
     pub fn delegated(&self) -> Vec<Arc<ApiService>> {
-        self.table.with(|table| table.all.values().filter(|service| is_delegated(service)).cloned().collect())
+        self.table.with(|table| table.by_name.values().filter(|service| is_delegated(service)).cloned().collect())
     }
 
     pub fn metrics(&self) -> String {

@@ -99,7 +99,7 @@ impl Log {
     }
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
-        let (folder, stem, extension) = parts(&self.path);
+        let PathParts { folder, stem, extension } = split_path(&self.path);
         let names = (0..).map(|later| now + SignedDuration::from_millis(later));
         let mut full = names.map(|at| folder.join(format!("{stem}-{}{extension}", at.strftime(STAMP))));
         if let Some(free) = full.find(|name| !name.exists()) {
@@ -108,24 +108,35 @@ impl Log {
         self.file = open(&self.path)?;
         self.bytes = 0;
         let names = fs::read_dir(&folder)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        for name in outdated(names.collect(), (&stem, &extension), self.rotation, now) {
+        for name in find_outdated(names.collect(), (&stem, &extension), self.rotation, now) {
             fs::remove_file(folder.join(name))?;
         }
         Ok(())
     }
 }
 
-/// Splits a path into directory, stem and extension.
-fn parts(path: &Path) -> (PathBuf, String, String) {
+struct PathParts {
+    folder: PathBuf,
+    stem: String,
+    /// Empty, or with its leading dot.
+    extension: String,
+}
+
+fn split_path(path: &Path) -> PathParts {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let extension = text(path.extension());
     let extension = if extension.is_empty() { extension } else { format!(".{extension}") };
-    (folder.to_owned(), text(path.file_stem()), extension)
+    PathParts { folder: folder.to_owned(), stem: text(path.file_stem()), extension }
 }
 
 /// The backups that exceed the count or age limit.
-fn outdated(names: Vec<String>, (stem, extension): (&str, &str), rotation: Rotation, now: Timestamp) -> Vec<String> {
+fn find_outdated(
+    names: Vec<String>,
+    (stem, extension): (&str, &str),
+    rotation: Rotation,
+    now: Timestamp,
+) -> Vec<String> {
     let time = |name: &String| {
         let stamp = name.strip_prefix(stem)?.strip_prefix('-')?.strip_suffix(extension)?;
         let at = jiff::civil::DateTime::strptime(STAMP, stamp).ok()?;
@@ -156,7 +167,7 @@ mod tests {
         let check = |backups_max: usize, days_max: u32, expect: &[&str]| {
             let all = names.iter().chain(&others).map(|name| name.to_string()).collect();
             let rotation = Rotation { bytes_max: 1, backups_max, days_max };
-            assert_eq!(outdated(all, ("audit", ".log"), rotation, now), expect, "{backups_max} {days_max}");
+            assert_eq!(find_outdated(all, ("audit", ".log"), rotation, now), expect, "{backups_max} {days_max}");
         };
         check(0, 0, &[]);
         check(1, 0, &[names[2], names[0]]);

@@ -93,7 +93,7 @@ impl Policy {
                     problems.push(FieldError::invalid(&at, url.as_str(), detail));
                 }
             }
-            if rule.resources.iter().any(|of| of.resources.is_empty() && !of.resource_names.is_empty()) {
+            if rule.resources.iter().any(|group| group.resources.is_empty() && !group.resource_names.is_empty()) {
                 let detail = "using resourceNames requires at least one resource";
                 problems.push(FieldError::required(at("resources.resources"), detail));
             }
@@ -133,10 +133,11 @@ impl Rule {
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
             return info.is_resource
                 && matches_any(&self.namespaces, &info.namespace)
-                && (self.resources.is_empty() || self.resources.iter().any(|of| of.matches(info)));
+                && (self.resources.is_empty() || self.resources.iter().any(|group| group.matches(info)));
         }
-        let is_path =
-            |url: &String| url == &info.path || url.strip_suffix('*').is_some_and(|p| info.path.starts_with(p));
+        let is_path = |url: &String| {
+            url == &info.path || url.strip_suffix('*').is_some_and(|prefix| info.path.starts_with(prefix))
+        };
         self.non_resource_urls.is_empty() || !info.is_resource && self.non_resource_urls.iter().any(is_path)
     }
 }

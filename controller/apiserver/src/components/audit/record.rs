@@ -195,8 +195,8 @@ impl AuditRecord {
     pub fn status(&mut self, status: &Value) {
         let fields = ["status", "message", "reason", "details", "code"];
         let found = fields.iter().filter_map(|key| Some((key.to_string(), status.get(*key)?.clone())));
-        let all: Map = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
-        self.event.response_status = Some(Value::Object(all));
+        let fields: Map = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
+        self.event.response_status = Some(Value::Object(fields));
         if self.wants_response() {
             self.set_response(status.to_string().as_bytes());
         }
@@ -258,7 +258,11 @@ fn without_managed_fields(object: &mut Value) {
         for item in object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
             match key {
                 "items" => without_managed_fields(item),
-                _ => item.get_mut("object").into_iter().for_each(without_managed_fields),
+                _ => {
+                    if let Some(object) = item.get_mut("object") {
+                        without_managed_fields(object);
+                    }
+                }
             }
         }
     }

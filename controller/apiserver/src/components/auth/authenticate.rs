@@ -80,12 +80,12 @@ pub async fn authenticate(
 }
 
 fn bearer(headers: &HeaderMap) -> Option<String> {
-    if let Some(value) = headers.get(http::header::AUTHORIZATION).and_then(|v| v.to_str().ok()) {
+    if let Some(value) = headers.get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok()) {
         let (scheme, token) = value.trim().split_once(' ')?;
         return (scheme.eq_ignore_ascii_case("bearer") && !token.trim().is_empty()).then(|| token.trim().to_string());
     }
     let protocols = headers.get(http::header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
-    let encoded = protocols.split(',').find_map(|p| p.trim().strip_prefix(WEBSOCKET_TOKEN))?;
+    let encoded = protocols.split(',').find_map(|protocol| protocol.trim().strip_prefix(WEBSOCKET_TOKEN))?;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded).ok()?;
     String::from_utf8(bytes).ok()
 }
@@ -204,7 +204,7 @@ fn is_past_deletion(object: &Value, now: Timestamp) -> bool {
 async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<UserInfo>, Status> {
     let Some((id, secret)) = token.split_once('.') else { return Ok(None) };
     let is_well_formed = |text: &str, len: usize| {
-        text.len() == len && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+        text.len() == len && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
     };
     if !is_well_formed(id, 6) || !is_well_formed(secret, 16) {
         return Ok(None);
@@ -219,21 +219,25 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
         String::from_utf8(bytes).unwrap_or_default()
     };
 
-    let expired = is_expired(&object, auth.context.now());
-    let usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
+    let has_expired = is_expired(&object, auth.context.now());
+    let is_usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
         && data("token-id") == id
         && bool::from(data("token-secret").as_bytes().ct_eq(secret.as_bytes()))
         && data("usage-bootstrap-authentication") == "true"
-        && !expired
+        && !has_expired
         && !meta::is_being_deleted(&object);
-    if !usable {
+    if !is_usable {
         return Ok(None);
     }
 
     let mut user = UserInfo::new(format!("system:bootstrap:{id}"), ["system:bootstrappers"]);
     let extra_groups = data("auth-extra-groups");
     user.groups.extend(
-        extra_groups.split(',').map(str::trim).filter(|g| g.starts_with("system:bootstrappers:")).map(String::from),
+        extra_groups
+            .split(',')
+            .map(str::trim)
+            .filter(|group| group.starts_with("system:bootstrappers:"))
+            .map(String::from),
     );
     user.groups.push(AUTHENTICATED.into());
     Ok(Some(user))

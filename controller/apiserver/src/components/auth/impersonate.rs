@@ -57,7 +57,7 @@ pub async fn impersonate(
         if uid.is_empty() && groups.is_empty() && extra.is_empty() {
             return Ok(None);
         }
-        let list = groups.iter().map(|g| format!("{g:?}")).collect::<Vec<_>>().join(", ");
+        let list = groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(", ");
         return Err(Status::bad_request(format!(
             "requested &user.DefaultInfo{{Name:\"\", UID:{uid:?}, Groups:[]string{{{list}}}, Extra:map[string][]string(nil)}} without \
              impersonating a user name"

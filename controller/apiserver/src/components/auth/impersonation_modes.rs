@@ -92,8 +92,8 @@ impl Mode {
         let is_account = account(&target.name).is_some();
         match self {
             Mode::AssociatedNode => {
-                let own = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();
-                is_name_only && node.is_some_and(|node| own == [node]) && account(&user.name).is_some()
+                let node_names = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();
+                is_name_only && node.is_some_and(|node| node_names == [node]) && account(&user.name).is_some()
             }
             Mode::ArbitraryNode => is_name_only && node.is_some(),
             Mode::ServiceAccount => is_name_only && is_account,
@@ -219,11 +219,11 @@ impl LastModes {
     }
 
     pub fn record(&self, user: &str, mode: Mode) {
-        let mut all = self.0.lock();
-        if all.len() >= CACHED_USERS_MAX && !all.contains_key(user) {
-            all.clear();
+        let mut entries = self.0.lock();
+        if entries.len() >= CACHED_USERS_MAX && !entries.contains_key(user) {
+            entries.clear();
         }
-        all.insert(user.to_owned(), mode);
+        entries.insert(user.to_owned(), mode);
     }
 }
 

@@ -20,8 +20,8 @@ pub async fn has_certificate(context: &Context, node: &str, namespace: &str, sec
     {
         return Ok(false);
     }
-    let all = context.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;
-    for class in all.kvs.iter().filter_map(|kv| ingress::class_with_secret(&kv.value, secret)) {
+    let ingresses = context.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;
+    for class in ingresses.kvs.iter().filter_map(|kv| ingress::class_with_secret(&kv.value, secret)) {
         let class = read(GROUP, "ingressclasses", &class).await?;
         if class.is_some_and(|class| ingress::is_own_class(&class.bytes)) {
             return Ok(true);

@@ -50,10 +50,10 @@ pub async fn decide(
         Rule::IfUsed(resource) => {
             let namespace = &attributes.namespace;
             let name = &attributes.name;
-            let used = pods.uses(&context.store, node, resource, namespace, name).await?
+            let is_used = pods.uses(&context.store, node, resource, namespace, name).await?
                 || resource == "secrets" && node_volumes::has_secret(context, pods, node, namespace, name).await?
                 || resource == "secrets" && ingress_secrets::has_certificate(context, node, namespace, name).await?;
-            if used { Ok(()) } else { unrelated() }
+            if is_used { Ok(()) } else { unrelated() }
         }
     })
 }
@@ -63,12 +63,12 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
     let read = async |resource: &str, namespace: &str, name: &str| {
         let found =
             context.read_key(&keys::object_of("", resource, namespace, name), Consistency::Linearizable).await?;
-        Ok::<Value, Status>(found.map(|f| f.decode()).unwrap_or_default())
+        Ok::<Value, Status>(found.map(|stored| stored.decode()).unwrap_or_default())
     };
     let volume = read("persistentvolumes", "", name).await?;
-    let of = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
-    let namespace = of("namespace");
-    let claim = of("name");
+    let claim_field = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
+    let namespace = claim_field("namespace");
+    let claim = claim_field("name");
     if claim.is_empty() || !pods.uses(&context.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
         return Ok(false);
     }

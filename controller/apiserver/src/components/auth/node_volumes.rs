@@ -47,14 +47,14 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
             sources.push(source_of(context, meta::namespace(pod), &claim).await?);
         }
     }
-    let mut all = Vec::new();
+    let mut references = Vec::new();
     for source in sources {
         let Some(name) = source["driver"].as_str() else { continue };
         let driver = read(context, "storage.k8s.io", "csidrivers", "", name).await?;
         let requests = meta::list_at(&driver, &["spec", "tokenRequests"]);
-        all.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
+        references.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
     }
-    Ok(all)
+    Ok(references)
 }
 
 /// The `csi` source of the volume that is mutually bound to a PVC.

@@ -101,13 +101,13 @@ impl Index for PodGraph {
 
 /// The pod and all objects that it references.
 pub fn used_by(namespace: &str, pod: &Value) -> Vec<Object> {
-    let own = ("pods", namespace.to_string(), meta::name(pod).to_string());
+    let pod_reference = ("pods", namespace.to_string(), meta::name(pod).to_string());
     let named = match meta::annotation(pod, MIRROR) {
         Some(_) => Default::default(),
         None => reads::of_pod(pod),
     };
     let named = named.into_iter().map(|(resource, name)| (resource, namespace.to_string(), name));
-    std::iter::once(own).chain(named).collect()
+    std::iter::once(pod_reference).chain(named).collect()
 }
 
 /// The graph, updated by a store watch.

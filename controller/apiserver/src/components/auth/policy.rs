@@ -26,7 +26,7 @@ impl Index for Policy {
             // A custom kind in this group must not grant anything.
             _ => return,
         };
-        let object = object.and_then(|v| skiff_json::from_slice(v).ok());
+        let object = object.and_then(|value| skiff_json::from_slice(value).ok());
         self.update(kind, namespace, name, object.as_ref());
     }
 }
@@ -52,7 +52,7 @@ impl PolicyCache {
     }
 
     pub fn decide(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
-        self.policy.with(|p| p.decide(user, attributes))
+        self.policy.with(|policy| policy.decide(user, attributes))
     }
 
     pub fn allows(&self, user: &UserInfo, attributes: &Attributes) -> bool {
@@ -60,16 +60,16 @@ impl PolicyCache {
     }
 
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        self.policy.with(|p| p.rules_for(user, namespace))
+        self.policy.with(|policy| policy.rules_for(user, namespace))
     }
 
     /// The user's rules, truncated to about `bytes_max`.
     pub fn first_rules_for(&self, user: &UserInfo, namespace: &str, bytes_max: usize) -> (Vec<Rule>, Vec<String>) {
-        self.policy.with(|p| p.first_rules_for(user, namespace, bytes_max))
+        self.policy.with(|policy| policy.first_rules_for(user, namespace, bytes_max))
     }
 
     pub fn rules_of_role(&self, role: &RoleRef, namespace: &str) -> Option<Arc<Vec<Rule>>> {
-        self.policy.with(|p| p.rules_of_role(role, namespace))
+        self.policy.with(|policy| policy.rules_of_role(role, namespace))
     }
 }
 

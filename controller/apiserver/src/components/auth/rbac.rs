@@ -71,8 +71,8 @@ pub struct Rule {
     pub non_resource_urls: Vec<String>,
 }
 
-fn has(list: &[String], requested: &str) -> bool {
-    list.iter().any(|x| x == "*" || x == requested)
+fn includes(list: &[String], requested: &str) -> bool {
+    list.iter().any(|entry| entry == "*" || entry == requested)
 }
 
 fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
@@ -94,13 +94,13 @@ fn has_path(list: &[String], path: &str) -> bool {
 
 impl Rule {
     pub fn allows(&self, requested: &Attributes) -> bool {
-        if !has(&self.verbs, &requested.verb) {
+        if !includes(&self.verbs, &requested.verb) {
             return false;
         }
         match &requested.path {
             Some(path) => has_path(&self.non_resource_urls, path),
             None => {
-                has(&self.api_groups, &requested.group)
+                includes(&self.api_groups, &requested.group)
                     && has_resource(&self.resources, &requested.resource, &requested.subresource)
                     && (self.resource_names.is_empty() || self.resource_names.contains(&requested.name))
             }
@@ -109,8 +109,8 @@ impl Rule {
 
     /// How many rules [`Rule::break_down`] gives.
     fn permission_count(&self) -> usize {
-        let each = [self.api_groups.len(), self.resources.len(), self.resource_names.len().max(1)];
-        let resources = each.into_iter().fold(1usize, usize::saturating_mul);
+        let counts = [self.api_groups.len(), self.resources.len(), self.resource_names.len().max(1)];
+        let resources = counts.into_iter().fold(1usize, usize::saturating_mul);
         self.verbs.len().saturating_mul(resources.saturating_add(self.non_resource_urls.len()))
     }
 
@@ -154,23 +154,24 @@ impl Rule {
     }
 
     fn covers_one(&self, atom: &Rule) -> bool {
-        let all = |have: &[String], want: &[String]| want.iter().all(|w| has(have, w));
+        let has_all = |have: &[String], want: &[String]| want.iter().all(|wanted| includes(have, wanted));
         let resource = |want: &String| match want.split_once('/') {
             Some((res, sub)) => has_resource(&self.resources, res, sub),
             None => has_resource(&self.resources, want, ""),
         };
-        all(&self.verbs, &atom.verbs)
-            && all(&self.api_groups, &atom.api_groups)
+        has_all(&self.verbs, &atom.verbs)
+            && has_all(&self.api_groups, &atom.api_groups)
             && atom.resources.iter().all(resource)
-            && atom.non_resource_urls.iter().all(|u| has_path(&self.non_resource_urls, u))
+            && atom.non_resource_urls.iter().all(|url| has_path(&self.non_resource_urls, url))
             && (self.resource_names.is_empty()
                 || !atom.resource_names.is_empty()
-                    && atom.resource_names.iter().all(|n| self.resource_names.contains(n)))
+                    && atom.resource_names.iter().all(|name| self.resource_names.contains(name)))
     }
 
     /// `{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}`
     fn compact_text(&self) -> String {
-        let list = |l: &[String]| format!("[{}]", l.iter().map(|s| format!("{s:?}")).collect::<Vec<_>>().join(" "));
+        let list =
+            |values: &[String]| format!("[{}]", values.iter().map(|s| format!("{s:?}")).collect::<Vec<_>>().join(" "));
         let fields = [
             ("APIGroups", &self.api_groups),
             ("Resources", &self.resources),
@@ -178,8 +179,11 @@ impl Rule {
             ("ResourceNames", &self.resource_names),
             ("Verbs", &self.verbs),
         ];
-        let parts: Vec<String> =
-            fields.iter().filter(|(_, l)| !l.is_empty()).map(|(n, l)| format!("{n}:{}", list(l))).collect();
+        let parts: Vec<String> = fields
+            .iter()
+            .filter(|(_, values)| !values.is_empty())
+            .map(|(name, values)| format!("{name}:{}", list(values)))
+            .collect();
         format!("{{{}}}", parts.join(", "))
     }
 }
@@ -194,13 +198,14 @@ pub struct TooManyPermissions;
 /// The parts of `requested` that `owned` does not cover; empty when all is covered.
 pub fn uncovered(owned: &[Rule], requested: &[Rule]) -> Result<Vec<Rule>, TooManyPermissions> {
     // A rule that a single owned rule fully covers, such as cluster-admin's, need not be expanded.
-    let open: Vec<&Rule> = requested.iter().filter(|rule| !owned.iter().any(|o| o.covers_one(rule))).collect();
+    let open: Vec<&Rule> =
+        requested.iter().filter(|rule| !owned.iter().any(|owned_rule| owned_rule.covers_one(rule))).collect();
     let permission_count = open.iter().fold(0usize, |sum, rule| sum.saturating_add(rule.permission_count()));
     if permission_count > PERMISSIONS_MAX {
         return Err(TooManyPermissions);
     }
     let parts = open.into_iter().flat_map(Rule::break_down);
-    let missing: Vec<Rule> = parts.filter(|atom| !owned.iter().any(|o| o.covers_one(atom))).collect();
+    let missing: Vec<Rule> = parts.filter(|atom| !owned.iter().any(|owned_rule| owned_rule.covers_one(atom))).collect();
     Ok(compact(missing))
 }
 
@@ -208,15 +213,17 @@ pub fn uncovered(owned: &[Rule], requested: &[Rule]) -> Result<Vec<Rule>, TooMan
 fn compact(rules: Vec<Rule>) -> Vec<Rule> {
     let mut out: Vec<Rule> = Vec::new();
     for rule in rules {
-        let same = |o: &&mut Rule| {
-            o.api_groups == rule.api_groups
-                && o.resources == rule.resources
-                && o.resource_names == rule.resource_names
-                && o.non_resource_urls == rule.non_resource_urls
+        let has_same_target = |other: &&mut Rule| {
+            other.api_groups == rule.api_groups
+                && other.resources == rule.resources
+                && other.resource_names == rule.resource_names
+                && other.non_resource_urls == rule.non_resource_urls
         };
-        match out.iter_mut().find(same) {
+        match out.iter_mut().find(has_same_target) {
             Some(known) if rule.non_resource_urls.is_empty() => {
-                known.verbs.extend(rule.verbs.into_iter().filter(|v| !known.verbs.contains(v)).collect::<Vec<_>>());
+                known
+                    .verbs
+                    .extend(rule.verbs.into_iter().filter(|verb| !known.verbs.contains(verb)).collect::<Vec<_>>());
             }
             _ => out.push(rule),
         }
@@ -227,7 +234,7 @@ fn compact(rules: Vec<Rule>) -> Vec<Rule> {
 /// The escalation error message, in upstream's wording.
 pub fn escalation_message(user: &UserInfo, missing: &[Rule]) -> String {
     let lines: BTreeSet<String> = missing.iter().map(Rule::compact_text).collect();
-    let groups = user.groups.iter().map(|g| format!("{g:?}")).collect::<Vec<_>>().join(" ");
+    let groups = user.groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(" ");
     let list = lines.into_iter().collect::<Vec<_>>().join("\n");
     format!(
         "user {:?} (groups=[{groups}]) is attempting to grant RBAC permissions not currently held:\n{list}",
@@ -260,8 +267,8 @@ impl Subject {
             "ServiceAccount" => {
                 let ns = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
                 let account = user.name.strip_prefix("system:serviceaccount:")?;
-                let found = right_group && !ns.is_empty() && account.split_once(':') == Some((ns, &self.name));
-                found.then(|| format!("ServiceAccount {:?}", format!("{}/{ns}", self.name)))
+                let is_match = right_group && !ns.is_empty() && account.split_once(':') == Some((ns, &self.name));
+                is_match.then(|| format!("ServiceAccount {:?}", format!("{}/{ns}", self.name)))
             }
             _ => None,
         }
@@ -323,10 +330,11 @@ impl Policy {
                 self.roles.remove(&id);
             }
             (PolicyKind::Binding, Some(object)) => {
-                let part = |k: &str| object.get(k).cloned().unwrap_or(Value::Null);
+                let part = |key: &str| object.get(key).cloned().unwrap_or(Value::Null);
                 let role = skiff_json::from_value(part("roleRef")).unwrap_or_default();
                 let subjects = part("subjects").as_array().cloned().unwrap_or_default();
-                let subjects = subjects.into_iter().filter_map(|s| skiff_json::from_value(s).ok()).collect();
+                let subjects =
+                    subjects.into_iter().filter_map(|subject| skiff_json::from_value(subject).ok()).collect();
                 self.bindings.insert(id, Arc::new(Binding { name: name.to_string(), role, subjects }));
             }
             (PolicyKind::Binding, None) => {
@@ -354,7 +362,9 @@ impl Policy {
         for scope in scopes {
             let from = (scope.to_string(), String::new());
             for ((ns, _), binding) in self.bindings.range(from..).take_while(|((ns, _), _)| ns == scope) {
-                let Some(subject) = binding.subjects.iter().find_map(|s| s.matches(user, ns)) else { continue };
+                let Some(subject) = binding.subjects.iter().find_map(|subject| subject.matches(user, ns)) else {
+                    continue;
+                };
                 let Some(rules) = self.rules_of_role(&binding.role, ns) else {
                     let kind = if binding.role.kind == "ClusterRole" { "clusterrole" } else { "role" };
                     problems.push(format!("{kind}.rbac.authorization.k8s.io {:?} not found", binding.role.name));
@@ -426,7 +436,7 @@ impl Policy {
 
 fn join_problems(problems: &[String]) -> String {
     match problems {
-        [only] => only.clone(),
+        [message] => message.clone(),
         many => format!("[{}]", many.join(", ")),
     }
 }
@@ -434,7 +444,7 @@ fn join_problems(problems: &[String]) -> String {
 /// The rules in a Role or ClusterRole; one that cannot be read is left out.
 pub fn rules_of(object: &Value) -> Vec<Rule> {
     let list = object.get("rules").and_then(Value::as_array).cloned().unwrap_or_default();
-    list.into_iter().filter_map(|r| skiff_json::from_value(r).ok()).collect()
+    list.into_iter().filter_map(|rule| skiff_json::from_value(rule).ok()).collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ pub const GROUP: &str = "X-Remote-Group";
 pub const EXTRA: &str = "X-Remote-Extra-";
 
 /// Percent-encodes the characters of a key that are invalid in a header name.
-fn escaped(key: &str) -> String {
+fn escape_key(key: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(byte);
     let escape = |byte: u8| {
         if is_plain(&byte) {
@@ -39,7 +39,7 @@ pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     }
     user.groups.iter().try_for_each(|group| add(GROUP, group))?;
     for (key, values) in &user.extra {
-        let name = format!("{EXTRA}{}", escaped(key));
+        let name = format!("{EXTRA}{}", escape_key(key));
         values.iter().try_for_each(|value| add(&name, value))?;
     }
     Ok(())

@@ -36,7 +36,8 @@ impl TokenFile {
             let mut user = UserInfo::new(name.clone(), []);
             user.uid = uid.clone();
             let groups = rest.first().map(String::as_str).unwrap_or_default();
-            user.groups = groups.split(',').map(str::trim).filter(|g| !g.is_empty()).map(String::from).collect();
+            user.groups =
+                groups.split(',').map(str::trim).filter(|group| !group.is_empty()).map(String::from).collect();
             user.groups.push(AUTHENTICATED.into());
             users.insert(token.clone(), user);
         }
@@ -52,19 +53,19 @@ impl TokenFile {
 /// Fields of one line; a field in quotes may hold commas.
 fn split_csv(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
-    let mut quoted = false;
-    for c in line.chars() {
-        match c {
-            '"' => quoted = !quoted,
-            ',' if !quoted => fields.push(String::new()),
-            c => {
+    let mut is_quoted = false;
+    for character in line.chars() {
+        match character {
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(String::new()),
+            character => {
                 if let Some(last) = fields.last_mut() {
-                    last.push(c);
+                    last.push(character);
                 }
             }
         }
     }
-    fields.iter().map(|f| f.trim().to_string()).collect()
+    fields.iter().map(|field| field.trim().to_string()).collect()
 }
 
 #[cfg(test)]

@@ -53,12 +53,12 @@ impl UserInfo {
     }
 
     pub fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|g| g == group)
+        self.groups.iter().any(|member_of| member_of == group)
     }
 
     /// The node's name, if this user is a node.
     pub fn node(&self) -> Option<&str> {
-        self.name.strip_prefix(NODE_USER_PREFIX).filter(|n| !n.is_empty() && self.is_in(NODES))
+        self.name.strip_prefix(NODE_USER_PREFIX).filter(|name| !name.is_empty() && self.is_in(NODES))
     }
 
     /// As `status.userInfo` of a review; empty fields are left out.

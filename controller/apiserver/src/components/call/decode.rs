@@ -110,15 +110,15 @@ pub fn successor(call: &mut Call, kind: &Kind, old: &Value) -> Result<Value, Sta
         _ => {}
     }
 
-    report_problems(call, &problems, |all| {
-        let all = match duplicates {
-            0 => all,
-            some => {
-                let first = yaml_problem(&problems[..some]);
-                [&[first][..], &problems[some..]].concat().join(", ")
+    report_problems(call, &problems, |message| {
+        let message = match duplicates {
+            0 => message,
+            count => {
+                let first = yaml_problem(&problems[..count]);
+                [&[first][..], &problems[count..]].concat().join(", ")
             }
         };
-        Status::bad_request(format!("{} strict decoding error: {all}", cannot_be_handled(kind)))
+        Status::bad_request(format!("{} strict decoding error: {message}", cannot_be_handled(kind)))
     })?;
 
     call.audit_body.object(kind, &value);
@@ -210,8 +210,8 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
         )));
     }
     if found_version != kind.api_version() && !found_version.is_empty() {
-        let known = kinds.of_object(value).is_some();
-        if !known || found_kind == kind.kind {
+        let is_known = kinds.of_object(value).is_some();
+        if !is_known || found_kind == kind.kind {
             return Err(Status::bad_request(format!(
                 "the API version in the data ({found_version}) does not match the expected API version ({})",
                 kind.api_version()

@@ -30,7 +30,7 @@ pub struct DeleteOptions {
 impl DeleteOptions {
     /// From the body where there is one, otherwise from the query.
     pub fn read(call: &Call) -> Result<Self, Status> {
-        let document = decode::document(&call.body)?.map(|d| d.value);
+        let document = decode::document(&call.body)?.map(|document| document.value);
         let Some(body) = document else {
             let query = &call.query;
             let options = DeleteOptions {
@@ -99,18 +99,21 @@ impl DeleteOptions {
 
     /// The object's finalizers after this request. `orphans` is true if the kind orphans its dependents by default.
     pub fn finalizers(&self, current: Vec<&str>, orphans: bool) -> Vec<String> {
-        let orphan = self.orphan_dependents == Some(true) || self.propagation.as_deref() == Some("Orphan");
-        let foreground = self.propagation.as_deref() == Some("Foreground");
+        let should_orphan = self.orphan_dependents == Some(true) || self.propagation.as_deref() == Some("Orphan");
+        let is_foreground = self.propagation.as_deref() == Some("Foreground");
         let mut out: Vec<String> = current.iter().map(ToString::to_string).collect();
-        if !self.has_propagation_policy() && orphans && !out.iter().any(|f| f == ORPHAN || f == FOREGROUND) {
+        if !self.has_propagation_policy()
+            && orphans
+            && !out.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND)
+        {
             out.push(ORPHAN.into());
         }
         if self.has_propagation_policy() {
-            out.retain(|f| f != ORPHAN && f != FOREGROUND);
-            if orphan {
+            out.retain(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND);
+            if should_orphan {
                 out.push(ORPHAN.into());
             }
-            if foreground {
+            if is_foreground {
                 out.push(FOREGROUND.into());
             }
         }

@@ -22,10 +22,10 @@ pub fn random_suffix(outside: &Environment) -> String {
 
 /// A version 4 UUID (RFC 9562).
 pub fn new_uid(outside: &Environment) -> String {
-    let mut b = (u128::from(outside.random()) << 64 | u128::from(outside.random())).to_be_bytes();
-    b[6] = b[6] & 0x0f | 0x40;
-    b[8] = b[8] & 0x3f | 0x80;
-    let hex = format!("{:032x}", u128::from_be_bytes(b));
+    let mut bytes = (u128::from(outside.random()) << 64 | u128::from(outside.random())).to_be_bytes();
+    bytes[6] = bytes[6] & 0x0f | 0x40;
+    bytes[8] = bytes[8] & 0x3f | 0x80;
+    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
     format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
@@ -59,8 +59,8 @@ pub fn preserve_system_fields(new: &mut Value, old: &Value) {
 
     // A conflicting uid or grace period from the client is left in place, so that validation rejects it.
     for (key, always) in [("deletionTimestamp", true), ("uid", false), ("deletionGracePeriodSeconds", false)] {
-        let sent = meta::at(new, &["metadata", key]).is_some_and(|v| !v.is_null() && v != "");
-        if let Some(value) = meta::at(old, &["metadata", key]).filter(|_| always || !sent) {
+        let is_sent = meta::at(new, &["metadata", key]).is_some_and(|value| !value.is_null() && value != "");
+        if let Some(value) = meta::at(old, &["metadata", key]).filter(|_| always || !is_sent) {
             meta::set(new, key, value.clone());
         }
     }
@@ -107,7 +107,7 @@ pub fn track_managed_fields(
     now: Timestamp,
 ) {
     let status = match (subresource, old) {
-        ("", None) if kind.has_status() => new.as_object_mut().and_then(|m| m.shift_remove("status")),
+        ("", None) if kind.has_status() => new.as_object_mut().and_then(|fields| fields.shift_remove("status")),
         _ => None,
     };
 
@@ -125,11 +125,14 @@ fn normalize_scale_entry(kind: &Kind, object: &mut Value, manager: &str) {
     let scale = kind.rules.scale();
     let path: Vec<&str> = scale.replicas.split('.').filter(|part| !part.is_empty()).collect();
     let is_zero = meta::i64_at(object, &path) == Some(0);
-    let fields = object.get_mut("metadata").and_then(|m| m.get_mut("managedFields")).and_then(Value::as_array_mut);
+    let fields =
+        object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields")).and_then(Value::as_array_mut);
     let Some(fields) = fields else { return };
 
     if is_zero {
-        fields.retain(|e| meta::str_at(e, &["subresource"]) != "scale" || meta::str_at(e, &["manager"]) != manager);
+        fields.retain(|entry| {
+            meta::str_at(entry, &["subresource"]) != "scale" || meta::str_at(entry, &["manager"]) != manager
+        });
     }
     for entry in fields.iter_mut() {
         if meta::str_at(entry, &["subresource"]) == "scale"
@@ -141,7 +144,8 @@ fn normalize_scale_entry(kind: &Kind, object: &mut Value, manager: &str) {
     }
 
     // Stored order: Apply entries first, then by time.
-    let rank = |e: &Value| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string());
+    let rank =
+        |entry: &Value| (meta::str_at(entry, &["operation"]) != "Apply", meta::str_at(entry, &["time"]).to_string());
     fields.sort_by_key(rank);
 }
 

@@ -22,7 +22,7 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
     if manager.chars().count() > 128 {
         errors.push(FieldError::too_long("fieldManager", 128));
     }
-    if let Some((index, control)) = manager.char_indices().find(|(_, c)| c.is_control()) {
+    if let Some((index, control)) = manager.char_indices().find(|(_, character)| character.is_control()) {
         let detail = format!("invalid character {} (at position {index})", go_rune(control));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
@@ -37,13 +37,13 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
 }
 
 /// Formats a character like Go's `%#U`.
-fn go_rune(c: char) -> String {
-    let number = format!("U+{:04X}", u32::from(c));
-    if c.is_control() { number } else { format!("{number} '{c}'") }
+fn go_rune(character: char) -> String {
+    let number = format!("U+{:04X}", u32::from(character));
+    if character.is_control() { number } else { format!("{number} '{character}'") }
 }
 
 pub fn dry_run_errors(values: &[&str]) -> Vec<FieldError> {
-    if values.iter().all(|v| *v == "All") {
+    if values.iter().all(|value| *value == "All") {
         return Vec::new();
     }
     vec![FieldError::not_supported("dryRun", json!(values), &["All"])]

@@ -72,8 +72,8 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
 fn selector_text(selector: &Value) -> String {
     let Some(map) = selector.as_object() else { return String::new() };
     let mut parts: Vec<(String, String)> = Vec::new();
-    let plain = !map.contains_key("matchLabels") && !map.contains_key("matchExpressions");
-    let labels = if plain { Some(map) } else { meta::map_at(selector, &["matchLabels"]) };
+    let is_plain_map = !map.contains_key("matchLabels") && !map.contains_key("matchExpressions");
+    let labels = if is_plain_map { Some(map) } else { meta::map_at(selector, &["matchLabels"]) };
     for (key, value) in labels.into_iter().flatten() {
         parts.push((key.clone(), format!("{key}={}", value.as_str().unwrap_or_default())));
     }

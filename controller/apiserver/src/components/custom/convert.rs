@@ -141,10 +141,10 @@ async fn call_webhook(
 }
 
 /// Splits indices into consecutive batches that fit the size limit.
-fn batches(all: &[usize], bytes: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
+fn batches(indices: &[usize], bytes: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
     let mut batches: Vec<Vec<usize>> = Vec::new();
     let mut left = 0;
-    for index in all {
+    for index in indices {
         let size = bytes(*index);
         match batches.last_mut().filter(|_| size <= left) {
             Some(batch) => batch.push(*index),

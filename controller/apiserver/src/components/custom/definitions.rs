@@ -32,7 +32,9 @@ impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
         let read = object.map(Definition::read);
         match read {
-            None => drop(self.0.remove(name)),
+            None => {
+                self.0.remove(name);
+            }
             Some(Ok(mut definition)) => {
                 // Reuse the kinds if only the status changed, so that watches are not interrupted.
                 let known = self.0.get(name).filter(|known| known.definition.is_served_as(&definition));
@@ -86,7 +88,7 @@ impl CrdCache {
             let (Differences { removed, added, has_changes }, revision) =
                 self.table.with_revision(|table, revision| (Differences::between(&mut served, table), revision));
             if !removed.is_empty() || !added.is_empty() {
-                kinds.change(|all| all.replaced(&removed, added));
+                kinds.change(|registry| registry.replaced(&removed, added));
             }
             self.served.send_replace(revision);
             if has_changes {

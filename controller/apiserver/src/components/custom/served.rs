@@ -18,7 +18,7 @@ impl KindMonitor {
     /// Returns true when the kind is removed, or false when it is replaced. Cancel safe.
     pub async fn ended(&mut self) -> bool {
         let Some((kind, kinds)) = &mut self.0 else { return std::future::pending().await };
-        let lookup = |all: &Registry| all.by_resource(&kind.group, &kind.version, &kind.plural);
+        let lookup = |registry: &Registry| registry.by_resource(&kind.group, &kind.version, &kind.plural);
         let is_replaced = |now: &Arc<Registry>| lookup(now).is_none_or(|now| !Arc::ptr_eq(&now, kind));
         // The registry's channel only closes at shutdown.
         kinds.wait_for(is_replaced).await.is_ok_and(|now| lookup(&now).is_none())

@@ -39,12 +39,18 @@ impl Index for Table {
         let Some((resource, name)) = key.split_once('/') else { return };
         let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         match (resource, object) {
-            ("flowschemas", Some(object)) => drop(self.schemas.insert(name.into(), FlowSchema::read(&object))),
-            ("flowschemas", None) => drop(self.schemas.remove(name)),
+            ("flowschemas", Some(object)) => {
+                self.schemas.insert(name.into(), FlowSchema::read(&object));
+            }
+            ("flowschemas", None) => {
+                self.schemas.remove(name);
+            }
             ("prioritylevelconfigurations", Some(object)) => {
                 drop(self.levels.insert(name.into(), PriorityLevel::read(&object)))
             }
-            ("prioritylevelconfigurations", None) => drop(self.levels.remove(name)),
+            ("prioritylevelconfigurations", None) => {
+                self.levels.remove(name);
+            }
             _ => return,
         }
         self.order = Arc::new(Classifier::new(&self.schemas, &self.levels));
@@ -68,7 +74,7 @@ struct SeatPool {
 struct ConfiguredSeats {
     seats: Seats<Waiter>,
     /// The configuration that the seats currently reflect.
-    by: Arc<Classifier>,
+    classifier: Arc<Classifier>,
 }
 
 impl ConfiguredSeats {
@@ -91,10 +97,10 @@ impl SeatPool {
     /// Locks the seats, reconfiguring them first if `order` changed.
     fn configured(&self, order: &Arc<Classifier>) -> MutexGuard<'_, ConfiguredSeats> {
         let mut configured = self.lock();
-        if !Arc::ptr_eq(&configured.by, order) {
+        if !Arc::ptr_eq(&configured.classifier, order) {
             let begun = configured.seats.configure(order.limits(self.size));
             configured.dispatch(begun);
-            configured.by = order.clone();
+            configured.classifier = order.clone();
         }
         configured
     }

@@ -90,8 +90,8 @@ const VERBS: [&str; 15] = [
 /// label injection.
 fn labels(kinds: &Registry, info: &RequestInfo) -> (&'static str, String) {
     let verb = VERBS.into_iter().find(|verb| *verb == info.verb).unwrap_or("other");
-    let known = info.is_resource && kinds.by_resource(&info.group, &info.version, &info.resource).is_some();
-    let resource = match (known, info.is_resource) {
+    let is_known = info.is_resource && kinds.by_resource(&info.group, &info.version, &info.resource).is_some();
+    let resource = match (is_known, info.is_resource) {
         (true, _) => info.resource.clone(),
         (false, true) => "other".to_string(),
         (false, false) => String::new(),

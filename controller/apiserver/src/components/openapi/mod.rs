@@ -14,15 +14,15 @@ use std::sync::Arc;
 /// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or
 /// `apis/apps/v1`.
 pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)> {
-    let mut all: BTreeMap<String, (String, Vec<Arc<Kind>>)> = BTreeMap::new();
+    let mut by_path: BTreeMap<String, (String, Vec<Arc<Kind>>)> = BTreeMap::new();
     for kind in kinds.served() {
         let path = match kind.group.as_str() {
             "" => format!("api/{}", kind.version),
             group => format!("apis/{group}/{}", kind.version),
         };
-        all.entry(path).or_insert_with(|| (kind.api_version(), Vec::new())).1.push(kind.clone());
+        by_path.entry(path).or_insert_with(|| (kind.api_version(), Vec::new())).1.push(kind.clone());
     }
-    all
+    by_path
 }
 
 pub fn build_document(kinds: &Registry, version: &str, dialect: Dialect) -> Value {
@@ -37,28 +37,28 @@ pub struct OpenApiHashes(Mutex<BTreeMap<String, Hashed>>);
 
 /// A hash and the kinds that it covers.
 struct Hashed {
-    of: Vec<Arc<Kind>>,
+    kinds: Vec<Arc<Kind>>,
     hash: String,
 }
 
 impl OpenApiHashes {
-    /// The hashes of all documents, or only of the one at `only`. They are computed on demand.
-    pub fn of(&self, kinds: &Registry, only: Option<&str>) -> BTreeMap<String, String> {
+    /// The hashes of all documents, or only of the one at `only_path`. They are computed on demand.
+    pub fn of(&self, kinds: &Registry, only_path: Option<&str>) -> BTreeMap<String, String> {
         let mut cache = self.0.lock();
-        let mut all = documents(kinds);
-        cache.retain(|path, _| all.contains_key(path));
-        all.retain(|path, _| only.is_none_or(|only| only == path));
+        let mut by_path = documents(kinds);
+        cache.retain(|path, _| by_path.contains_key(path));
+        by_path.retain(|path, _| only_path.is_none_or(|only_path| only_path == path));
         let is_same = |left: &[Arc<Kind>], right: &[Arc<Kind>]| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
-        let hashed = |(path, (version, of)): (String, (String, Vec<Arc<Kind>>))| {
-            if let Some(known) = cache.get(&path).filter(|known| is_same(&known.of, &of)) {
+        let hashed = |(path, (version, served_kinds)): (String, (String, Vec<Arc<Kind>>))| {
+            if let Some(known) = cache.get(&path).filter(|known| is_same(&known.kinds, &served_kinds)) {
                 return (path, known.hash.clone());
             }
             let hash = hash(build_document(kinds, &version, Dialect::V3).to_string().as_bytes());
-            cache.insert(path.clone(), Hashed { of, hash: hash.clone() });
+            cache.insert(path.clone(), Hashed { kinds: served_kinds, hash: hash.clone() });
             (path, hash)
         };
-        all.into_iter().map(hashed).collect()
+        by_path.into_iter().map(hashed).collect()
     }
 }

@@ -20,12 +20,12 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
         let item = format!("{collection}/{{name}}");
 
         if kind.namespaced && kind.has_verb("list") {
-            add(&mut paths, &format!("{root}/{}", kind.plural), kind, &[("get", "list")], &own(kind), false);
+            add(&mut paths, &format!("{root}/{}", kind.plural), kind, &[("get", "list")], &path_kind_of(kind), false);
         }
         let on_collection = [("get", "list"), ("post", "create"), ("delete", "deletecollection")];
-        add(&mut paths, &collection, kind, &on_collection, &own(kind), kind.namespaced);
+        add(&mut paths, &collection, kind, &on_collection, &path_kind_of(kind), kind.namespaced);
         let on_item = [("get", "get"), ("put", "update"), ("patch", "patch"), ("delete", "delete")];
-        add(&mut paths, &item, kind, &on_item, &own(kind), kind.namespaced);
+        add(&mut paths, &item, kind, &on_item, &path_kind_of(kind), kind.namespaced);
 
         for sub in &kind.subresources {
             let group = if sub.group.is_empty() { kind.group.clone() } else { sub.group.clone() };
@@ -67,7 +67,7 @@ struct PathKind {
     is_published: bool,
 }
 
-fn own(kind: &Kind) -> PathKind {
+fn path_kind_of(kind: &Kind) -> PathKind {
     PathKind {
         group: kind.group.clone(),
         version: kind.version.clone(),
@@ -79,7 +79,7 @@ fn own(kind: &Kind) -> PathKind {
 
 fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_kind: &PathKind, namespaced: bool) {
     let mut operations = Map::new();
-    for (method, verb) in verbs.iter().filter(|(_, verb)| path_kind.verbs.iter().any(|v| v == verb)) {
+    for (method, verb) in verbs.iter().filter(|(_, verb)| path_kind.verbs.iter().any(|supported| supported == verb)) {
         let mut operation = operation(path, kind, method, verb, path_kind);
         // Go clients drop an empty list when they write a document again, and upstream's round-trip test compares the
         // two.
@@ -167,12 +167,14 @@ fn id((before, after): (&str, &str), path: &str, kind: &Kind) -> String {
 
 /// A generated client only decodes responses whose codes are listed here.
 fn responses(verb: &str, object: &Value) -> Value {
-    let with = |words: &str, schema: &Value| json!({"description": words, "content": {"application/json": {"schema": schema}}});
+    let json_response = |description: &str, schema: &Value| json!({"description": description, "content": {"application/json": {"schema": schema}}});
     match verb {
-        "create" | "update" | "patch" => json!({"200": with("OK", object), "201": with("Created", object)}),
+        "create" | "update" | "patch" => {
+            json!({"200": json_response("OK", object), "201": json_response("Created", object)})
+        }
         // A Status, or the object being deleted.
-        "delete" | "deletecollection" => json!({"200": with("OK", &json!({"type": "object"}))}),
-        _ => json!({"200": with("OK", object)}),
+        "delete" | "deletecollection" => json!({"200": json_response("OK", &json!({"type": "object"}))}),
+        _ => json!({"200": json_response("OK", object)}),
     }
 }
 
@@ -239,7 +241,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
     };
     if !media.is_empty() {
         let schema = if verb == "patch" { json!({"type": "object"}) } else { reference };
-        let content: Map = media.iter().map(|m| (m.to_string(), json!({"schema": schema}))).collect();
+        let content: Map = media.iter().map(|media_type| (media_type.to_string(), json!({"schema": schema}))).collect();
         operation["requestBody"] = json!({"content": content, "required": true});
     }
 
@@ -257,7 +259,7 @@ fn action<'a>(method: &str, verb: &'a str) -> &'a str {
 fn capital(part: &str) -> String {
     let clean: String = part.chars().filter(char::is_ascii_alphanumeric).collect();
     let mut chars = clean.chars();
-    chars.next().map(|c| c.to_ascii_uppercase().to_string() + chars.as_str()).unwrap_or_default()
+    chars.next().map(|first| first.to_ascii_uppercase().to_string() + chars.as_str()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -46,26 +46,26 @@ impl Index for Table {
 
 /// Merges ranges without duplicates.
 pub(super) fn joined<'t>(
-    own: &[ServiceCidr],
+    configured: &[ServiceCidr],
     additional: impl Iterator<Item = &'t (Vec<ServiceCidr>, bool)>,
 ) -> Vec<ServiceCidr> {
-    let mut all: Vec<ServiceCidr> = own.to_vec();
+    let mut ranges: Vec<ServiceCidr> = configured.to_vec();
     for range in additional.flat_map(|(ranges, _)| ranges) {
-        if !all.contains(range) {
-            all.push(*range);
+        if !ranges.contains(range) {
+            ranges.push(*range);
         }
     }
-    all
+    ranges
 }
 
 impl Table {
-    pub(super) fn allocatable(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
-        let own = if self.0.get(DEFAULT_NAME).is_none_or(|(_, is_open)| *is_open) { own } else { &[] };
-        joined(own, self.0.values().filter(|(_, is_open)| *is_open))
+    pub(super) fn allocatable(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        let configured = if self.0.get(DEFAULT_NAME).is_none_or(|(_, is_open)| *is_open) { configured } else { &[] };
+        joined(configured, self.0.values().filter(|(_, is_open)| *is_open))
     }
 
-    pub(super) fn known(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
-        joined(own, self.0.values())
+    pub(super) fn known(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        joined(configured, self.0.values())
     }
 }
 
@@ -84,20 +84,20 @@ impl ServiceRanges {
         self.0.follow(store, keys::prefix_of(GROUP, "servicecidrs")).await
     }
 
-    /// The ranges that are open for allocation. `own` are the configured ones.
-    pub fn allocatable(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
-        self.0.with(|table| table.allocatable(own))
+    /// The ranges that are open for allocation. `configured` are those of the server's configuration.
+    pub fn allocatable(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        self.0.with(|table| table.allocatable(configured))
     }
 
     /// Like `allocatable`, but first catches up with all acknowledged writes.
-    pub async fn fresh(&self, own: &[ServiceCidr], store: &ObjectStore) -> Result<Vec<ServiceCidr>, Status> {
+    pub async fn fresh(&self, configured: &[ServiceCidr], store: &ObjectStore) -> Result<Vec<ServiceCidr>, Status> {
         self.0.catch_up(store).await?;
-        Ok(self.allocatable(own))
+        Ok(self.allocatable(configured))
     }
 
     /// All ranges, including those that are terminating or not ready.
-    pub fn known(&self, own: &[ServiceCidr]) -> Vec<ServiceCidr> {
-        self.0.with(|table| table.known(own))
+    pub fn known(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {
+        self.0.with(|table| table.known(configured))
     }
 }
 

@@ -20,20 +20,20 @@ use std::sync::Arc;
 
 /// Groups with their versions, in the order of the table.
 fn groups(kinds: &Registry) -> Vec<(String, Vec<String>)> {
-    let mut all: Vec<(String, Vec<String>)> = Vec::new();
+    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for kind in kinds.served() {
-        match all.iter_mut().find(|(group, _)| *group == kind.group) {
+        match groups.iter_mut().find(|(group, _)| *group == kind.group) {
             Some((_, versions)) if versions.contains(&kind.version) => {}
             Some((_, versions)) => versions.push(kind.version.clone()),
-            None => all.push((kind.group.clone(), vec![kind.version.clone()])),
+            None => groups.push((kind.group.clone(), vec![kind.version.clone()])),
         }
     }
-    all
+    groups
 }
 
 /// The local and aggregated groups, ordered by priority.
 fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, Vec<String>)> {
-    let mut all = groups(kinds);
+    let mut groups = groups(kinds);
     let mut others: Vec<&ApiService> = extensions.iter().map(|other| &*other.service).collect();
     others.sort_by_key(|other| (Reverse(other.group_priority), other.group.clone(), Reverse(other.version_priority)));
     let priority = |group: &str| {
@@ -42,21 +42,21 @@ fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, 
     };
 
     for other in &others {
-        match all.iter_mut().find(|(group, _)| *group == other.group) {
+        match groups.iter_mut().find(|(group, _)| *group == other.group) {
             Some((_, versions)) if versions.contains(&other.version) => {}
             Some((_, versions)) => versions.push(other.version.clone()),
             None => {
-                let lower = all.iter().position(|(group, _)| priority(group) < other.group_priority);
-                all.insert(lower.unwrap_or(all.len()), (other.group.clone(), vec![other.version.clone()]));
+                let lower = groups.iter().position(|(group, _)| priority(group) < other.group_priority);
+                groups.insert(lower.unwrap_or(groups.len()), (other.group.clone(), vec![other.version.clone()]));
             }
         }
     }
 
-    all
+    groups
 }
 
 fn kinds_of(kinds: &Registry, group: &str, version: &str) -> Vec<Arc<Kind>> {
-    kinds.served().iter().filter(|k| k.group == group && k.version == version).cloned().collect()
+    kinds.served().iter().filter(|kind| kind.group == group && kind.version == version).cloned().collect()
 }
 
 /// Serves a discovery path. `extensions` are the aggregated groups, whose version documents are proxied instead.
@@ -74,13 +74,13 @@ pub fn handle(
                 if is_core { api_versions(kinds, advertised(state, request)) } else { group_list(kinds, extensions) };
             let format = request.format(Shapes::Discovery, &document)?;
             if let Shape::Discovery { beta } = format.shape {
-                return Ok(aggregated(kinds, extensions, request, is_core, beta));
+                return Ok(aggregated_discovery(kinds, extensions, request, is_core, beta));
             }
             Ok(respond::document(200, document.to_string().into_bytes(), format))
         }
         ["api", version] => resources(kinds, request, "", version),
         ["apis", group, version] => resources(kinds, request, group, version),
-        ["apis", group] => match all_groups(kinds, extensions).iter().find(|(g, _)| g == group) {
+        ["apis", group] => match all_groups(kinds, extensions).iter().find(|(name, _)| name == group) {
             Some((group, versions)) => request.json(&group_document(group, versions, true)),
             None => Ok(not_found_page()),
         },
@@ -90,7 +90,7 @@ pub fn handle(
 
 fn api_versions(kinds: &Registry, address: &str) -> Value {
     let versions: Vec<String> =
-        groups(kinds).into_iter().find(|(g, _)| g.is_empty()).map(|(_, v)| v).unwrap_or_default();
+        groups(kinds).into_iter().find(|(name, _)| name.is_empty()).map(|(_, versions)| versions).unwrap_or_default();
     json!({
         "kind": "APIVersions",
         "versions": versions,
@@ -99,7 +99,7 @@ fn api_versions(kinds: &Registry, address: &str) -> Value {
 }
 
 fn group_document(group: &str, versions: &[String], typed: bool) -> Value {
-    let entry = |v: &String| json!({"groupVersion": format!("{group}/{v}"), "version": v});
+    let entry = |version: &String| json!({"groupVersion": format!("{group}/{version}"), "version": version});
     let mut document = json!({});
     if typed {
         document["kind"] = json!("APIGroup");
@@ -112,12 +112,12 @@ fn group_document(group: &str, versions: &[String], typed: bool) -> Value {
 }
 
 fn group_list(kinds: &Registry, extensions: &[AggregatedGroup]) -> Value {
-    let all: Vec<Value> = all_groups(kinds, extensions)
+    let documents: Vec<Value> = all_groups(kinds, extensions)
         .iter()
-        .filter(|(g, _)| !g.is_empty())
-        .map(|(g, versions)| group_document(g, versions, false))
+        .filter(|(name, _)| !name.is_empty())
+        .map(|(name, versions)| group_document(name, versions, false))
         .collect();
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": all})
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": documents})
 }
 
 fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: &str) -> Result<Response, Status> {
@@ -181,13 +181,13 @@ fn version_entry(kinds: &Registry, extensions: &[AggregatedGroup], group: &str, 
         Some(Some(document)) => entry(json!(document.resources), "Current"),
         Some(None) => entry(json!([]), "Stale"),
         None => {
-            let own = kinds_of(kinds, group, version);
-            entry(own.iter().map(|kind| aggregated_resource(kind)).collect(), "Current")
+            let served_kinds = kinds_of(kinds, group, version);
+            entry(served_kinds.iter().map(|kind| aggregated_resource(kind)).collect(), "Current")
         }
     }
 }
 
-fn aggregated(
+fn aggregated_discovery(
     kinds: &Registry,
     extensions: &[AggregatedGroup],
     request: &PathRequest<'_>,
@@ -195,7 +195,7 @@ fn aggregated(
     beta: bool,
 ) -> Response {
     let mut items = Vec::new();
-    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(g, _)| g.is_empty() == core) {
+    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(name, _)| name.is_empty() == core) {
         let versions: Vec<Value> =
             versions.iter().map(|version| version_entry(kinds, extensions, &group, version)).collect();
         let metadata = if core { json!({}) } else { json!({"name": group}) };
@@ -213,7 +213,7 @@ fn aggregated(
 
     // Clients cache these documents and revalidate them by ETag.
     let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
-    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
     let mut response = match is_cached {
         true => {
             let mut empty = Response::default();

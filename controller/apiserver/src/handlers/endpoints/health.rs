@@ -68,26 +68,26 @@ fn log_blocked_for() -> Duration {
 
 /// The result of every check now, as a gauge.
 pub fn metrics(state: &State) -> String {
-    let all =
+    let all_checks =
         ["healthz", "livez", "readyz"].into_iter().flat_map(|root| checks(root).iter().map(move |check| (root, check)));
-    let series =
-        all.map(|(root, check)| (labels(&[("name", check), ("type", root)]), f64::from(passes(state, check).is_ok())));
+    let series = all_checks
+        .map(|(root, check)| (labels(&[("name", check), ("type", root)]), f64::from(passes(state, check).is_ok())));
     metrics::family("kubernetes_healthcheck", "Whether a health check passes.", series)
 }
 
 pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str) -> Response {
     let text = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
-    let all = checks(root);
+    let all_checks = checks(root);
     // Only readiness depends on the store's leader.
-    let relevant: &[&str] = if below.is_empty() { all } else { &[below] };
-    if !below.is_empty() && !all.contains(&below) {
+    let relevant: &[&str] = if below.is_empty() { all_checks } else { &[below] };
+    if !below.is_empty() && !all_checks.contains(&below) {
         return not_found_page();
     }
 
     let mut report = String::new();
     let mut failed = Vec::new();
     for check in relevant {
-        if request.query.all("exclude").any(|e| e == *check) {
+        if request.query.all("exclude").any(|excluded| excluded == *check) {
             let _ = writeln!(report, "[+]{check} excluded: ok");
             continue;
         }

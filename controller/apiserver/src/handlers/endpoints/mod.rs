@@ -23,7 +23,7 @@ use std::sync::Arc;
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response, Status> {
-    let parts: Vec<&str> = request.path.split('/').filter(|p| !p.is_empty()).collect();
+    let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
     match parts.as_slice() {
         [] => request.json(&json!({"paths": paths(&state.kinds(), &state.aggregator.services.aggregated())})),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::handle(state, request, parts[0], &parts[1..].join("/"))),
@@ -73,7 +73,7 @@ pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response
 
 /// All served non-resource paths.
 fn paths(kinds: &Registry, aggregated: &[Arc<ApiService>]) -> Vec<String> {
-    let mut all: BTreeSet<String> = [
+    let mut paths: BTreeSet<String> = [
         ".well-known/openid-configuration",
         "api",
         "apis",
@@ -87,25 +87,25 @@ fn paths(kinds: &Registry, aggregated: &[Arc<ApiService>]) -> Vec<String> {
         "version",
     ]
     .iter()
-    .map(|p| format!("/{p}"))
+    .map(|path| format!("/{path}"))
     .collect();
 
     for kind in kinds.served() {
         if kind.group.is_empty() {
-            all.insert(format!("/api/{}", kind.version));
+            paths.insert(format!("/api/{}", kind.version));
         } else {
-            all.insert(format!("/apis/{}", kind.group));
-            all.insert(format!("/apis/{}/{}", kind.group, kind.version));
+            paths.insert(format!("/apis/{}", kind.group));
+            paths.insert(format!("/apis/{}/{}", kind.group, kind.version));
         }
     }
     for service in aggregated {
-        all.insert(format!("/apis/{}", service.group));
-        all.insert(service.path());
+        paths.insert(format!("/apis/{}", service.group));
+        paths.insert(service.path());
     }
     for root in ["healthz", "livez", "readyz"] {
-        all.insert(format!("/{root}"));
-        all.extend(health::checks(root).iter().map(|check| format!("/{root}/{check}")));
+        paths.insert(format!("/{root}"));
+        paths.extend(health::checks(root).iter().map(|check| format!("/{root}/{check}")));
     }
 
-    all.into_iter().collect()
+    paths.into_iter().collect()
 }

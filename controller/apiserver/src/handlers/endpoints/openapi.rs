@@ -46,17 +46,17 @@ pub fn v3(
 
     let hashes = state.openapi.of(&kinds, Some(path));
     let current = hashes.get(path).map(String::as_str).unwrap_or_default();
-    let given = request.query.text("hash");
-    if !given.is_empty() && given != current {
+    let requested_hash = request.query.text("hash");
+    if !requested_hash.is_empty() && requested_hash != current {
         let mut response = respond::response(301, "application/json", Vec::new());
         set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
         return Ok(response);
     }
 
-    let mut response = tagged(request, current, || {
+    let mut response = respond_with_etag(request, current, || {
         ("application/json", build_document(&kinds, &version, Dialect::V3).to_string().into_bytes())
     });
-    if !given.is_empty() {
+    if !requested_hash.is_empty() {
         // A response that is addressed by its hash can be cached forever.
         set(&mut response, CACHE_CONTROL, "public, immutable");
     }
@@ -88,7 +88,7 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
     let aggregated_tags: String = others().map(|document| document.tag.as_str()).collect();
     let tag = hash(format!("{proto}{local_tags}{aggregated_tags}").as_bytes());
 
-    let mut response = tagged(request, &tag, || {
+    let mut response = respond_with_etag(request, &tag, || {
         let mut document = openapi_v2::from_v3(
             documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),
         );
@@ -103,10 +103,10 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
 }
 
 /// Responds with the result of `make` and an ETag, or with 304 if the client's ETag matches.
-fn tagged(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
+fn respond_with_etag(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
     let tag = format!("\"{tag}\"");
-    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
-    let mut response = match known {
+    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
+    let mut response = match is_cached {
         true => {
             let mut unchanged = Response::default();
             *unchanged.status_mut() = http::StatusCode::NOT_MODIFIED;

@@ -20,9 +20,13 @@ pub fn encode(document: &Value) -> Vec<u8> {
         info.text(1, &document["info"]["title"]);
         info.text(2, &document["info"]["version"]);
     });
-    out.message(8, |paths| each(&document["paths"], |name, item| paths.named(2, name, |m| path_item(m, item))));
-    out.message(9, |all| {
-        each(&document["definitions"], |name, schema| all.named(1, name, |m| self::schema(m, schema)))
+    out.message(8, |paths| {
+        for_each_member(&document["paths"], |name, item| paths.named(2, name, |message| path_item(message, item)))
+    });
+    out.message(9, |definitions| {
+        for_each_member(&document["definitions"], |name, schema| {
+            definitions.named(1, name, |message| self::schema(message, schema))
+        })
     });
     out.0
 }
@@ -48,13 +52,15 @@ impl Message {
 
     /// Writes a string field, unless it is empty.
     fn text(&mut self, field: u64, value: &Value) {
-        if let Some(text) = value.as_str().filter(|t| !t.is_empty()) {
+        if let Some(text) = value.as_str().filter(|text| !text.is_empty()) {
             self.bytes(field, text.as_bytes());
         }
     }
 
     fn texts(&mut self, field: u64, value: &Value) {
-        value.as_array().into_iter().flatten().for_each(|text| self.text(field, text));
+        for text in value.as_array().into_iter().flatten() {
+            self.text(field, text);
+        }
     }
 
     fn flag(&mut self, field: u64, value: &Value) {
@@ -80,12 +86,12 @@ impl Message {
 
     /// Any value, as YAML.
     fn any(&mut self, field: u64, value: &Value) {
-        self.message(field, |any| any.bytes(2, value.to_string().as_bytes()));
+        self.message(field, |wrapper| wrapper.bytes(2, value.to_string().as_bytes()));
     }
 
     /// The `x-` members.
-    fn extensions(&mut self, field: u64, of: &Value) {
-        each(of, |name, value| {
+    fn extensions(&mut self, field: u64, source: &Value) {
+        for_each_member(source, |name, value| {
             if name.starts_with("x-") {
                 self.message(field, |pair| {
                     pair.bytes(1, name.as_bytes());
@@ -96,8 +102,10 @@ impl Message {
     }
 }
 
-fn each(value: &Value, mut act: impl FnMut(&str, &Value)) {
-    value.as_object().into_iter().flat_map(Map::iter).for_each(|(name, member)| act(name, member));
+fn for_each_member(value: &Value, mut act: impl FnMut(&str, &Value)) {
+    for (name, member) in value.as_object().into_iter().flat_map(Map::iter) {
+        act(name, member);
+    }
 }
 
 fn schema(out: &mut Message, source: &Value) {
@@ -105,19 +113,25 @@ fn schema(out: &mut Message, source: &Value) {
     out.text(2, &source["format"]);
     out.text(4, &source["description"]);
     out.texts(19, &source["required"]);
-    source["enum"].as_array().into_iter().flatten().for_each(|value| out.any(20, value));
+    for value in source["enum"].as_array().into_iter().flatten() {
+        out.any(20, value);
+    }
 
     if let Some(inner) = source.get("additionalProperties") {
-        out.message(21, |item| item.message(1, |m| schema(m, inner)));
+        out.message(21, |item| item.message(1, |message| schema(message, inner)));
     }
     if source["type"].is_string() {
         out.message(22, |item| item.text(1, &source["type"]));
     }
     if let Some(inner) = source.get("items") {
-        out.message(23, |items| items.message(1, |m| schema(m, inner)));
+        out.message(23, |items| items.message(1, |message| schema(message, inner)));
     }
     if source["properties"].is_object() {
-        out.message(25, |all| each(&source["properties"], |name, inner| all.named(1, name, |m| schema(m, inner))));
+        out.message(25, |properties| {
+            for_each_member(&source["properties"], |name, inner| {
+                properties.named(1, name, |message| schema(message, inner))
+            })
+        });
     }
 
     out.extensions(31, source);
@@ -128,7 +142,7 @@ fn path_item(out: &mut Message, item: &Value) {
         [(2, "get"), (3, "put"), (4, "post"), (5, "delete"), (6, "options"), (7, "head"), (8, "patch")]
     {
         if let Some(found) = item.get(method) {
-            out.message(field, |m| operation(m, found));
+            out.message(field, |message| operation(message, found));
         }
     }
     parameters(out, 9, &item["parameters"]);
@@ -141,12 +155,12 @@ fn operation(out: &mut Message, source: &Value) {
     out.texts(7, &source["consumes"]);
     parameters(out, 8, &source["parameters"]);
     out.message(9, |responses| {
-        each(&source["responses"], |code, response| {
+        for_each_member(&source["responses"], |code, response| {
             responses.named(1, code, |value| {
-                value.message(1, |m| {
-                    m.text(1, &response["description"]);
+                value.message(1, |message| {
+                    message.text(1, &response["description"]);
                     if let Some(inner) = response.get("schema") {
-                        m.message(2, |item| item.message(1, |m| schema(m, inner)));
+                        message.message(2, |item| item.message(1, |message| schema(message, inner)));
                     }
                 });
             });
@@ -157,35 +171,35 @@ fn operation(out: &mut Message, source: &Value) {
 
 fn parameters(out: &mut Message, field: u64, list: &Value) {
     for parameter in list.as_array().into_iter().flatten() {
-        out.message(field, |item| item.message(1, |m| self::parameter(m, parameter)));
+        out.message(field, |item| item.message(1, |message| self::parameter(message, parameter)));
     }
 }
 
 fn parameter(out: &mut Message, source: &Value) {
-    let head = |m: &mut Message| {
-        m.flag(1, &source["required"]);
-        m.text(2, &source["in"]);
-        m.text(3, &source["description"]);
-        m.text(4, &source["name"]);
+    let head = |message: &mut Message| {
+        message.flag(1, &source["required"]);
+        message.text(2, &source["in"]);
+        message.text(3, &source["description"]);
+        message.text(4, &source["name"]);
     };
 
     match source["in"].as_str() {
-        Some("body") => out.message(1, |m| {
-            m.text(2, &source["name"]);
-            m.text(3, &source["in"]);
-            m.flag(4, &source["required"]);
-            m.message(5, |inner| schema(inner, &source["schema"]));
+        Some("body") => out.message(1, |message| {
+            message.text(2, &source["name"]);
+            message.text(3, &source["in"]);
+            message.flag(4, &source["required"]);
+            message.message(5, |inner| schema(inner, &source["schema"]));
         }),
-        Some("path") => out.message(2, |any| {
-            any.message(4, |m| {
-                head(m);
-                m.text(5, &source["type"]);
+        Some("path") => out.message(2, |non_body| {
+            non_body.message(4, |message| {
+                head(message);
+                message.text(5, &source["type"]);
             });
         }),
-        _ => out.message(2, |any| {
-            any.message(3, |m| {
-                head(m);
-                m.text(6, &source["type"]);
+        _ => out.message(2, |non_body| {
+            non_body.message(3, |message| {
+                head(message);
+                message.text(6, &source["type"]);
             });
         }),
     }

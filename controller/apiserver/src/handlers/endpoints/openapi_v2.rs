@@ -10,8 +10,8 @@ pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
     let mut definitions = Map::new();
     let mut paths = Map::new();
     for mut document in documents {
-        if let Some(Value::Object(all)) = document.get_mut("paths").map(Value::take) {
-            paths.extend(all.into_iter().map(|(path, item)| (path, path_item(item))));
+        if let Some(Value::Object(source_paths)) = document.get_mut("paths").map(Value::take) {
+            paths.extend(source_paths.into_iter().map(|(path, item)| (path, path_item(item))));
         }
         if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas").map(Value::take) {
             for (name, mut schema) in schemas {
@@ -53,7 +53,7 @@ fn to_v2(schema: &mut Value) {
     map.shift_remove("default");
 
     // v3 wraps a reference in allOf to give it siblings.
-    if let Some(target) = map.shift_remove("allOf").and_then(|all| all.pointer("/0/$ref").cloned()) {
+    if let Some(target) = map.shift_remove("allOf").and_then(|schemas| schemas.pointer("/0/$ref").cloned()) {
         map.insert("$ref".into(), target);
     }
     if let Some(Value::String(target)) = map.get_mut("$ref") {
@@ -71,10 +71,12 @@ fn to_v2(schema: &mut Value) {
     }
 
     for key in ["items", "additionalProperties"] {
-        map.get_mut(key).into_iter().for_each(to_v2);
+        if let Some(inner) = map.get_mut(key) {
+            to_v2(inner);
+        }
     }
     let properties = map.get_mut("properties").and_then(Value::as_object_mut);
-    properties.into_iter().flat_map(|all| all.values_mut()).for_each(to_v2);
+    properties.into_iter().flat_map(|properties| properties.values_mut()).for_each(to_v2);
 }
 
 fn path_item(mut item: Value) -> Value {
@@ -95,10 +97,11 @@ fn operation(operation: &mut Value) {
     }
 
     let body = operation.as_object_mut().and_then(|map| map.shift_remove("requestBody"));
-    if let Some(content) = body.as_ref().and_then(|b| b.get("content")).and_then(Value::as_object) {
-        let mut schema = content.values().next().and_then(|c| c.get("schema")).cloned().unwrap_or_else(|| json!({}));
+    if let Some(content) = body.as_ref().and_then(|body| body.get("content")).and_then(Value::as_object) {
+        let mut schema =
+            content.values().next().and_then(|media| media.get("schema")).cloned().unwrap_or_else(|| json!({}));
         to_v2(&mut schema);
-        operation["consumes"] = content.keys().map(|k| Value::from(k.as_str())).collect();
+        operation["consumes"] = content.keys().map(|media_type| Value::from(media_type.as_str())).collect();
         if let Some(list) = operation["parameters"].as_array_mut() {
             list.insert(0, json!({"name": "body", "in": "body", "required": true, "schema": schema}));
         }
@@ -106,9 +109,9 @@ fn operation(operation: &mut Value) {
 
     operation["produces"] = json!(["application/json", "application/yaml"]);
     let responses = operation.get_mut("responses").and_then(Value::as_object_mut);
-    for response in responses.into_iter().flat_map(|r| r.values_mut()) {
+    for response in responses.into_iter().flat_map(|responses| responses.values_mut()) {
         let content = response.as_object_mut().and_then(|map| map.shift_remove("content"));
-        let schema = content.as_ref().and_then(|c| c.as_object()?.values().next()?.get("schema").cloned());
+        let schema = content.as_ref().and_then(|content| content.as_object()?.values().next()?.get("schema").cloned());
         if let Some(mut schema) = schema {
             to_v2(&mut schema);
             response["schema"] = schema;

@@ -23,7 +23,7 @@ pub struct PathRequest<'a> {
 
 impl PathRequest<'_> {
     pub(super) fn accept(&self) -> &str {
-        self.headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default()
+        self.headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
     /// Negotiates the response format of a document.
@@ -36,7 +36,7 @@ impl PathRequest<'_> {
     }
 
     pub(super) fn host(&self) -> &str {
-        self.headers.get(HOST).and_then(|v| v.to_str().ok()).unwrap_or(self.address)
+        self.headers.get(HOST).and_then(|value| value.to_str().ok()).unwrap_or(self.address)
     }
 
     /// Responds with a document in the negotiated format.

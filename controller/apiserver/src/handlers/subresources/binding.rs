@@ -41,8 +41,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     if target.is_empty() {
         problems.push("target.name: Required value".to_string());
     }
-    if let Some(all) = skiff_api::status::aggregate(problems.into_iter()) {
-        return Err(Status::generic(all));
+    if let Some(message) = skiff_api::status::aggregate(problems.into_iter()) {
+        return Err(Status::generic(message));
     }
 
     let Some(pods) = call.kinds.by_kind("", "v1", "Pod") else { return Err(Status::no_such_resource()) };
@@ -114,7 +114,7 @@ fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<V
     let scheduled = json!({
         "type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": meta::format_time(now),
     });
-    match conditions.iter_mut().find(|c| c["type"] == "PodScheduled") {
+    match conditions.iter_mut().find(|condition| condition["type"] == "PodScheduled") {
         Some(condition) if condition["status"] == "True" => {}
         Some(condition) => *condition = scheduled,
         None => conditions.push(scheduled),

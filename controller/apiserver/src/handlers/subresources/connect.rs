@@ -49,7 +49,7 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     let mut errors = Vec::new();
     let mut positive = |key: &str, minimum: i64| -> Result<Option<i64>, Status> {
         let value = query.integer(key)?;
-        if let Some(value) = value.filter(|v| *v < minimum) {
+        if let Some(value) = value.filter(|value| *value < minimum) {
             let detail = if minimum == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
             errors.push(FieldError::invalid(key, value, detail));
         }
@@ -76,14 +76,15 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     }
 
     // On underflow, use the epoch, which includes all lines.
-    let ago = since_seconds
-        .map(|s| Timestamp::now().checked_sub(SignedDuration::from_secs(s)).unwrap_or(Timestamp::UNIX_EPOCH));
+    let ago = since_seconds.map(|seconds| {
+        Timestamp::now().checked_sub(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::UNIX_EPOCH)
+    });
     Ok(LogOptions {
         follow: query.flag("follow"),
         previous: query.flag("previous"),
         timestamps: query.flag("timestamps"),
-        tail_lines: tail.and_then(|t| u64::try_from(t).ok()),
-        limit_bytes: limit.and_then(|l| u64::try_from(l).ok()),
+        tail_lines: tail.and_then(|lines| u64::try_from(lines).ok()),
+        limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
         since: since_time.or(ago),
         stream: stream.to_string(),
     })
@@ -104,17 +105,17 @@ fn since_time(text: &str) -> Result<Option<Timestamp>, Status> {
 fn check_has_log(pod: &Value, container: &str, previous: bool) -> Result<(), Status> {
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     let mut statuses = lists.iter().flat_map(|list| meta::list_at(pod, &["status", list]));
-    let Some(status) = statuses.find(|s| meta::str_at(s, &["name"]) == container) else { return Ok(()) };
+    let Some(status) = statuses.find(|status| meta::str_at(status, &["name"]) == container) else { return Ok(()) };
 
     let name = meta::name(pod);
-    let ran_before = meta::at(status, &["lastState", "terminated"]).is_some_and(Value::is_object);
+    let has_run_before = meta::at(status, &["lastState", "terminated"]).is_some_and(Value::is_object);
     if previous {
         let message = format!("previous terminated container {container:?} in pod {name:?} not found");
-        return if ran_before { Ok(()) } else { Err(Status::bad_request(message)) };
+        return if has_run_before { Ok(()) } else { Err(Status::bad_request(message)) };
     }
 
-    let waiting = meta::at(status, &["state", "waiting"]).is_some_and(Value::is_object);
-    if !waiting || ran_before {
+    let is_waiting = meta::at(status, &["state", "waiting"]).is_some_and(Value::is_object);
+    if !is_waiting || has_run_before {
         return Ok(());
     }
 

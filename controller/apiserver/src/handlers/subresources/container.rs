@@ -30,26 +30,29 @@ pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     let named = call.query.text("container");
     let lists = ["initContainers", "containers", "ephemeralContainers"];
     let names = |list: &str| -> Vec<String> {
-        meta::list_at(pod, &["spec", list]).iter().map(|c| meta::str_at(c, &["name"]).to_string()).collect()
+        meta::list_at(pod, &["spec", list])
+            .iter()
+            .map(|container| meta::str_at(container, &["name"]).to_string())
+            .collect()
     };
     if !named.is_empty() {
-        let known = lists.iter().any(|list| names(list).iter().any(|n| n == named));
-        return match known {
+        let is_known = lists.iter().any(|list| names(list).iter().any(|name| name == named));
+        return match is_known {
             true => Ok(named.to_string()),
             false => Err(Status::bad_request(format!("container {named} is not valid for pod {name}"))),
         };
     }
     let default = meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default();
     let containers = names("containers");
-    if containers.iter().any(|c| c == default) {
+    if containers.iter().any(|name| name == default) {
         return Ok(default.to_string());
     }
-    if let [only] = containers.as_slice() {
-        return Ok(only.clone());
+    if let [container] = containers.as_slice() {
+        return Ok(container.clone());
     }
 
-    let all = lists.map(names).concat().join(" ");
-    Err(Status::bad_request(format!("a container name must be specified for pod {name}, choose one of: [{all}]")))
+    let choices = lists.map(names).concat().join(" ");
+    Err(Status::bad_request(format!("a container name must be specified for pod {name}, choose one of: [{choices}]")))
 }
 
 pub fn target(pod: &Value, container: &str) -> Target {

@@ -84,8 +84,10 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
     let mut found = None;
     for kv in state.scan(&prefix).await?.kvs {
         let budget: Value = skiff_json::from_slice(&kv.value).unwrap_or_default();
-        let Some(selector) = meta::at(&budget, &["spec", "selector"]).filter(|s| !s.is_null()) else { continue };
-        let selector = LabelSelector::from_json(selector).map_err(|e| Status::bad_request(e.to_string()))?;
+        let Some(selector) = meta::at(&budget, &["spec", "selector"]).filter(|selector| !selector.is_null()) else {
+            continue;
+        };
+        let selector = LabelSelector::from_json(selector).map_err(|error| Status::bad_request(error.to_string()))?;
         if !selector.matches(meta::labels(pod)) {
             continue;
         }
@@ -114,7 +116,9 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
         status
     };
 
-    let ready = |c: &Value| meta::str_at(c, &["type"]) == "Ready" && meta::str_at(c, &["status"]) == "True";
+    let ready = |condition: &Value| {
+        meta::str_at(condition, &["type"]) == "Ready" && meta::str_at(condition, &["status"]) == "True"
+    };
     let is_ready =
         meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_types::suspicion::label(pod).is_none();
     // An unready pod can be evicted if enough others are healthy, or always, depending on the budget's policy.
@@ -145,11 +149,11 @@ async fn mark_disrupted(state: &State, call: &Call, name: &str) -> Result<(), St
         let current = state.must_read(&call.kind, call.namespace(), name, Consistency::Linearizable).await?;
         let mut pod = current.decode();
         let mut conditions = meta::list_at(&pod, &["status", "conditions"]).to_vec();
-        if conditions.iter().any(|c| c["type"] == REASON && c["status"] == "True") {
+        if conditions.iter().any(|condition| condition["type"] == REASON && condition["status"] == "True") {
             return Ok(());
         }
 
-        conditions.retain(|c| c["type"] != REASON);
+        conditions.retain(|condition| condition["type"] != REASON);
         conditions.push(json!({
             "type": REASON, "status": "True", "lastProbeTime": null,
             "lastTransitionTime": meta::format_time(state.now()),

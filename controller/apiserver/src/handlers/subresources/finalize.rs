@@ -19,8 +19,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     check_name(call, &sent)?;
     defaults::apply_defaults(&call.kind, &mut sent);
 
-    let finalizers = sent.get("spec").and_then(|s| s.get("finalizers")).cloned();
-    let version = sent.get("metadata").and_then(|m| m.get("resourceVersion")).cloned();
+    let finalizers = sent.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
+    let version = sent.get("metadata").and_then(|metadata| metadata.get("resourceVersion")).cloned();
     change(state, call, |call, old| {
         let mut checked = sent.clone();
         metadata::preserve_system_fields(&mut checked, old);
@@ -31,7 +31,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         }
 
         let mut object = old.clone();
-        match finalizers.as_ref().and_then(Value::as_array).filter(|l| !l.is_empty()) {
+        match finalizers.as_ref().and_then(Value::as_array).filter(|list| !list.is_empty()) {
             Some(list) => object["spec"]["finalizers"] = Value::Array(list.clone()),
             None => {
                 if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {

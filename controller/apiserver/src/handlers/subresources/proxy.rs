@@ -160,8 +160,9 @@ async fn node(state: &State, call: &Call, named: &ProxyName<'_>) -> Result<Proxy
         return Ok(ProxyTarget { place, is_secure: false, host: String::new() });
     }
     let addresses = meta::list_at(&node, &["status", "addresses"]).iter();
-    let mut own = addresses.filter(|address| address["type"] == "InternalIP");
-    let address = own.find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok().filter(is_global));
+    let mut internal_ips = addresses.filter(|address| address["type"] == "InternalIP");
+    let address =
+        internal_ips.find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok().filter(is_global));
     let address = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
     let port = named.port.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| relay::unreachable(format!("{:?} is not a port of a node", named.port)))?;

@@ -87,7 +87,8 @@ fn check(review: &Value, is_self: bool, namespace: Option<&str>) -> Result<(), S
 
 /// The resource or path attributes of a valid review.
 fn attributes(review: &Value) -> Attributes {
-    let Some(resource) = meta::at(review, &["spec", "resourceAttributes"]).filter(|v| !v.is_null()) else {
+    let Some(resource) = meta::at(review, &["spec", "resourceAttributes"]).filter(|attributes| !attributes.is_null())
+    else {
         let text = |key: &str| meta::str_at(review, &["spec", "nonResourceAttributes", key]).to_string();
         return Attributes { verb: text("verb"), path: Some(text("path")), ..Default::default() };
     };
@@ -122,9 +123,9 @@ fn subject(review: &Value) -> UserInfo {
         meta::list_at(&spec, &["groups"]).iter().filter_map(Value::as_str).map(String::from).collect();
     let name = meta::str_at(&spec, &["user"]).to_string();
     let texts =
-        |all: &Value| all.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect();
+        |values: &Value| values.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect();
     let extra = meta::map_at(&spec, &["extra"]).into_iter().flatten();
-    let extra = extra.map(|(key, all)| (key.clone(), texts(all))).collect();
+    let extra = extra.map(|(key, values)| (key.clone(), texts(values))).collect();
     UserInfo { name, uid: meta::str_at(&spec, &["uid"]).into(), groups, extra }
 }
 
@@ -150,7 +151,8 @@ async fn rules_review(state: &State, call: &Call, review: &Value) -> Result<Valu
     if state.authorizer.authorizers.now().iter().any(|authorizer| matches!(authorizer, Authorizer::Webhook(_))) {
         problems.push("webhook authorizer does not support user rule resolution".into());
     }
-    let (paths, resources): (Vec<&Rule>, Vec<&Rule>) = rules.iter().partition(|r| !r.non_resource_urls.is_empty());
+    let (paths, resources): (Vec<&Rule>, Vec<&Rule>) =
+        rules.iter().partition(|rule| !rule.non_resource_urls.is_empty());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": !problems.is_empty()});
     if !problems.is_empty() {
         status["evaluationError"] = json!(problems.join(", "));
@@ -169,7 +171,7 @@ async fn token_review(state: &State, review: &Value) -> Result<Value, Status> {
     let requested = if requested.is_empty() { default_audiences(&state.authenticator) } else { requested };
     Ok(match user_of_token(&state.authenticator, token).await? {
         Some((user, audiences)) => {
-            let shared: Vec<&String> = requested.iter().filter(|a| audiences.contains(a)).collect();
+            let shared: Vec<&String> = requested.iter().filter(|audience| audiences.contains(audience)).collect();
             if shared.is_empty() {
                 let error = format!(
                     "[invalid bearer token, token audiences {audiences:?} is invalid for the target audiences {requested:?}]"

@@ -21,7 +21,7 @@ fn owns(entry: &Value, path: &[String]) -> bool {
 }
 
 /// The fields of an entry that owns `path` alone.
-fn only(path: &[String]) -> Value {
+fn field_set_of(path: &[String]) -> Value {
     path.iter().rev().fold(json!({}), |inner, key| json!({format!("f:{key}"): inner}))
 }
 
@@ -31,8 +31,8 @@ fn of_scale_itself() -> [String; 2] {
 }
 
 /// An entry is identified by manager, operation and subresource.
-fn is_same(a: &Value, b: &Value) -> bool {
-    ["manager", "operation", "subresource"].iter().all(|key| meta::str_at(a, &[key]) == meta::str_at(b, &[key]))
+fn is_same(left: &Value, right: &Value) -> bool {
+    ["manager", "operation", "subresource"].iter().all(|key| meta::str_at(left, &[key]) == meta::str_at(right, &[key]))
 }
 
 /// The entries of a Scale of this object, whose replicas are at `path`.
@@ -41,7 +41,7 @@ pub fn of_scale(kind: &Kind, path: &[String], object: &Value) -> Vec<Value> {
     let shown = |entry: &Value| {
         let mut entry = entry.clone();
         entry["apiVersion"] = json!(SCALE);
-        entry["fieldsV1"] = only(&of_scale_itself());
+        entry["fieldsV1"] = field_set_of(&of_scale_itself());
         entry
     };
     entries(object).iter().filter(of_kind).filter(|entry| owns(entry, path)).map(shown).collect()
@@ -52,7 +52,7 @@ pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) ->
     let mut taken: Vec<&Value> = entries(scale).iter().filter(|entry| owns(entry, &of_scale_itself())).collect();
     let mut out = Vec::new();
     for entry in entries(object) {
-        if let Some(at) = taken.iter().position(|t| owns(entry, path) && is_same(t, entry)) {
+        if let Some(at) = taken.iter().position(|other| owns(entry, path) && is_same(other, entry)) {
             taken.remove(at);
             out.push(entry.clone());
         } else {
@@ -63,7 +63,7 @@ pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) ->
     out.extend(taken.into_iter().map(|entry| {
         let mut entry = entry.clone();
         entry["apiVersion"] = json!(kind.api_version());
-        entry["fieldsV1"] = only(path);
+        entry["fieldsV1"] = field_set_of(path);
         // Entries written through a Scale have no timestamp.
         if let Some(map) = entry.as_object_mut() {
             map.shift_remove("time");
@@ -72,7 +72,9 @@ pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) ->
     }));
 
     // Stored order: Apply entries first, then by time.
-    out.sort_by_key(|e| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string()));
+    out.sort_by_key(|entry| {
+        (meta::str_at(entry, &["operation"]) != "Apply", meta::str_at(entry, &["time"]).to_string())
+    });
     out
 }
 
@@ -118,19 +120,22 @@ mod tests {
         let path = of_scale_itself();
         let whole = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
         let owner = entry("a", "Update", "apps/v1", whole);
-        let alone = entry("b", "Apply", "apps/v1", only(&path));
+        let alone = entry("b", "Apply", "apps/v1", field_set_of(&path));
         let other = entry("c", "Update", "apps/v1", json!({"f:metadata": {}}));
         let object = json!({"metadata": {"managedFields": [owner, alone, other]}});
         let shown = of_scale(&kind, &path, &object);
-        assert_eq!(shown, [entry("a", "Update", SCALE, only(&path)), entry("b", "Apply", SCALE, only(&path))]);
+        assert_eq!(
+            shown,
+            [entry("a", "Update", SCALE, field_set_of(&path)), entry("b", "Apply", SCALE, field_set_of(&path))]
+        );
         // Nothing has changed.
         let back = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": shown}}));
         assert_eq!(back, [alone, owner, other.clone()]);
         // A third manager takes the field from both.
-        let mut taker = entry("d", "Apply", SCALE, only(&path));
+        let mut taker = entry("d", "Apply", SCALE, field_set_of(&path));
         taker["subresource"] = json!("scale");
         let taken = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": [taker]}}));
-        let mut expect = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": only(&path)});
+        let mut expect = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": field_set_of(&path)});
         expect["subresource"] = json!("scale");
         assert_eq!(taken, [expect, entry("a", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})), other]);
     }
@@ -145,6 +150,6 @@ mod tests {
         assert_eq!(shown, [entry("a", "Update", SCALE, json!({"f:spec": {"f:replicas": {}}}))]);
         let gone = of_object(&kind, &path, &object, &json!({}));
         assert_eq!(gone, [entry("a", "Update", "boats.example.com/v1", json!({"f:spec": {"f:sail": {}}}))]);
-        assert_eq!(only(&path), json!({"f:spec": {"f:crew": {"f:hands": {}}}}));
+        assert_eq!(field_set_of(&path), json!({"f:spec": {"f:crew": {"f:hands": {}}}}));
     }
 }

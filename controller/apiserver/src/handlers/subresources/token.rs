@@ -50,7 +50,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let account_uid = meta::uid(&account).to_string();
     let seconds = validate(&sent, &name, &account_uid)?;
 
-    let bound = sent.get("spec").and_then(|s| s.get("boundObjectRef")).filter(|b| !b.is_null()).cloned();
+    let bound =
+        sent.get("spec").and_then(|spec| spec.get("boundObjectRef")).filter(|reference| !reference.is_null()).cloned();
     let pod = pod_of_node(state, call, bound.as_ref()).await?;
     let driver_audiences = node_volumes::audiences(state, pod.as_ref().unwrap_or(&Value::Null)).await?;
     admission::node::token(&call.user, &name, &sent, pod.as_ref(), &driver_audiences)?;

@@ -83,9 +83,9 @@ fn allocated_keys(service: &Value) -> Vec<String> {
         .filter_map(|ip| ip.parse::<IpAddr>().ok())
         .flat_map(|ip| address_keys(&ip.to_string()))
         .collect();
-    let ports = meta::list_at(service, &["spec", "ports"]).iter().filter_map(|p| meta::i64_at(p, &["nodePort"]));
+    let ports = meta::list_at(service, &["spec", "ports"]).iter().filter_map(|port| meta::i64_at(port, &["nodePort"]));
     let health = meta::i64_at(service, &["spec", "healthCheckNodePort"]);
-    for port in ports.chain(health).filter(|p| *p != 0) {
+    for port in ports.chain(health).filter(|port| *port != 0) {
         let key = port_key(port);
         if !keys.contains(&key) {
             keys.push(key);
@@ -108,7 +108,7 @@ pub async fn legacy_records(state: &State) -> Result<Vec<KeyValue>, Status> {
 }
 
 /// The legacy records whose IP no Service uses.
-fn orphaned<'n>(legacy_records: &'n [KeyValue], services: &[Value]) -> impl Iterator<Item = &'n KeyValue> {
+fn find_orphaned<'n>(legacy_records: &'n [KeyValue], services: &[Value]) -> impl Iterator<Item = &'n KeyValue> {
     let taken: HashSet<Vec<u8>> = services.iter().flat_map(allocated_keys).map(String::into_bytes).collect();
     legacy_records.iter().filter(move |note| !taken.contains(&note.key[..]))
 }
@@ -119,7 +119,7 @@ pub async fn delete_orphaned_records(
     legacy_records: &[KeyValue],
     services: &[Value],
 ) -> Result<(), Status> {
-    for note in orphaned(legacy_records, services) {
+    for note in find_orphaned(legacy_records, services) {
         let compare = vec![Compare::mod_revision(note.key.clone(), note.mod_revision)];
         let txn = Txn { compare, success: vec![Op::delete(note.key.clone())], ..Txn::default() };
         state.store.txn(txn).await.map_err(store_status)?;
@@ -164,7 +164,7 @@ pub async fn claim(
     let after = allocated_keys(new);
     let take = after
         .iter()
-        .filter(|k| !before.contains(k) && !skiff_types::bug!("addresses_not_noted"))
+        .filter(|key| !before.contains(key) && !skiff_types::bug!("addresses_not_noted"))
         .map(|key| {
             let value = match key.strip_prefix(ADDRESSES) {
                 Some(ip) => stored_address(state, ip, new),
@@ -173,7 +173,7 @@ pub async fn claim(
             (key.clone(), value)
         })
         .collect();
-    let release = before.into_iter().filter(|k| !after.contains(k)).collect();
+    let release = before.into_iter().filter(|key| !after.contains(key)).collect();
     Ok(AllocationChanges { take, release })
 }
 
@@ -232,17 +232,17 @@ async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> 
 }
 
 async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
-    let own = state.config.service_cidrs();
+    let configured = state.config.service_cidrs();
     let of_family =
-        |all: Vec<ServiceCidr>| all.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
-    if let Some(free) = free_address(state, &of_family(state.service_ranges.allocatable(&own))).await? {
+        |ranges: Vec<ServiceCidr>| ranges.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
+    if let Some(free) = free_address(state, &of_family(state.service_ranges.allocatable(&configured))).await? {
         return Ok(free);
     }
     // A range may have just been added, so re-read the ranges before failing.
-    let ranges = of_family(state.service_ranges.fresh(&own, &state.store).await?);
+    let ranges = of_family(state.service_ranges.fresh(&configured, &state.store).await?);
     free_address(state, &ranges).await?.ok_or_else(|| {
-        let all: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-        Status::internal_error(format!("failed to allocate a serviceIP: range {} is full", all.join(", ")))
+        let range_names: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+        Status::internal_error(format!("failed to allocate a serviceIP: range {} is full", range_names.join(", ")))
     })
 }
 
@@ -288,11 +288,11 @@ fn dynamic_band(cidr: ServiceCidr) -> (u32, u32) {
 
 /// Picks a random range, weighted by size.
 fn pick_range(ranges: &[ServiceCidr], outside: &Environment) -> Option<ServiceCidr> {
-    if let [only] = ranges {
-        return Some(*only);
+    if let [range] = ranges {
+        return Some(*range);
     }
-    let all = ranges.iter().map(ServiceCidr::size).fold(0, u32::saturating_add);
-    let mut at = outside.between(0, all.checked_sub(1)?);
+    let total_size = ranges.iter().map(ServiceCidr::size).fold(0, u32::saturating_add);
+    let mut at = outside.between(0, total_size.checked_sub(1)?);
     let found = ranges.iter().find(|range| {
         let is_here = at < range.size();
         at = at.saturating_sub(range.size());
@@ -314,11 +314,11 @@ async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<Ip
     let earlier = legacy_records(state).await?;
     let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
     let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
-    let all = ranges.iter().flat_map(|cidr| {
+    let candidates = ranges.iter().flat_map(|cidr| {
         let (low, last) = dynamic_band(*cidr);
         (low..=last).chain(1..low).map(|offset| cidr.nth(offset))
     });
-    Ok({ all }.find(|ip| !is_taken(ip)))
+    Ok({ candidates }.find(|ip| !is_taken(ip)))
 }
 
 async fn assign_ports(
@@ -338,7 +338,7 @@ async fn assign_ports(
         .map(|(index, port)| (format!("spec.ports[{index}].nodePort"), meta::i64_at(port, &["nodePort"])));
     let health = ("spec.healthCheckNodePort".to_owned(), meta::i64_at(new, &["spec", "healthCheckNodePort"]));
     for (field, number) in requested.chain([health]).collect::<Vec<_>>() {
-        let Some(number) = number.filter(|n| *n != 0) else { continue };
+        let Some(number) = number.filter(|number| *number != 0) else { continue };
         if before.contains(&port_key(number)) || reserved.contains(&number) {
             reserved.push(number);
             continue;
@@ -359,10 +359,10 @@ async fn assign_ports(
                 continue;
             }
             // One port number with two protocols gets one node port.
-            let twin = ports
-                .iter()
-                .find(|p| p["port"] == ports[index]["port"] && p["nodePort"].as_i64().is_some_and(|n| n != 0));
-            let number = match twin.and_then(|t| t["nodePort"].as_i64()) {
+            let twin = ports.iter().find(|other| {
+                other["port"] == ports[index]["port"] && other["nodePort"].as_i64().is_some_and(|number| number != 0)
+            });
+            let number = match twin.and_then(|twin| twin["nodePort"].as_i64()) {
                 Some(number) => number,
                 None => free_port(&state.config, state, &reserved).await?,
             };
@@ -392,7 +392,7 @@ async fn free_port(config: &Config, state: &State, reserved: &[i64]) -> Result<i
     }
     let taken = state.scan(PORTS).await?;
     let is_taken = |port: i64| taken.kvs.iter().any(|kv| kv.key == port_key(port).as_bytes());
-    let free = (i64::from(low)..=i64::from(high)).find(|p| !reserved.contains(p) && !is_taken(*p));
+    let free = (i64::from(low)..=i64::from(high)).find(|port| !reserved.contains(port) && !is_taken(*port));
     free.ok_or_else(|| Status::internal_error(format!("failed to allocate a nodePort: range {low}-{high} is full")))
 }
 
@@ -422,7 +422,7 @@ mod tests {
             KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: 0 }
         };
         let notes = ["10.43.0.8", "10.43.0.9", "10.43.0.90"].map(note);
-        let found: Vec<&KeyValue> = orphaned(&notes, &[service]).collect();
+        let found: Vec<&KeyValue> = find_orphaned(&notes, &[service]).collect();
         assert_eq!(found, [&notes[0], &notes[2]]);
     }
 

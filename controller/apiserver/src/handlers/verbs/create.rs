@@ -42,13 +42,13 @@ pub async fn authorize_create(state: &State, call: &Call) -> Result<(), Status> 
 
 /// The namespace of the body must be that of the path, or absent.
 pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
-    let given = meta::namespace(object).to_string();
+    let object_namespace = meta::namespace(object).to_string();
     let wanted = call.key_namespace();
     if call.kind.namespaced && wanted.is_empty() {
         return Err(Status::bad_request("an empty namespace may not be set during creation"));
     }
     // The namespace of a cluster-scoped object is silently dropped.
-    if call.kind.namespaced && !given.is_empty() && given != wanted {
+    if call.kind.namespaced && !object_namespace.is_empty() && object_namespace != wanted {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));

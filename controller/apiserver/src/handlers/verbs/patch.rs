@@ -157,7 +157,7 @@ pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Doc
 
     let mut problems = Vec::new();
     decode::clean(&mut patched, kind, old, &mut problems).map_err(invalid)?;
-    decode::report_problems(call, &problems, |all| invalid(format!("strict decoding error: {all}")))?;
+    decode::report_problems(call, &problems, |message| invalid(format!("strict decoding error: {message}")))?;
 
     check_name(call, &patched)?;
     create::check_namespace(call, &mut patched)?;
@@ -170,8 +170,8 @@ fn go_map(value: &Value) -> String {
     match value {
         Value::Object(map) => {
             let mut pairs: Vec<_> = map.iter().collect();
-            pairs.sort_by_key(|(k, _)| k.as_str());
-            let parts: Vec<String> = pairs.iter().map(|(k, v)| format!("{k}:{}", go_map(v))).collect();
+            pairs.sort_by_key(|(key, _)| key.as_str());
+            let parts: Vec<String> = pairs.iter().map(|(key, value)| format!("{key}:{}", go_map(value))).collect();
             format!("map[{}]", parts.join(" "))
         }
         Value::Array(list) => format!("[{}]", list.iter().map(go_map).collect::<Vec<_>>().join(" ")),
@@ -193,10 +193,10 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
     if FieldValidation::of(call) != FieldValidation::Ignore
         && let Body::Raw { bytes, .. } = &call.body
     {
-        let duplicates = document::yaml(bytes).map(|d| d.duplicates).unwrap_or_default();
+        let duplicates = document::yaml(bytes).map(|document| document.duplicates).unwrap_or_default();
         decode::report_problems(call, &duplicates, |_| {
-            let all = document::yaml_problem(&duplicates);
-            Status::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: {all}"))
+            let message = document::yaml_problem(&duplicates);
+            Status::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: {message}"))
         })?;
     }
 

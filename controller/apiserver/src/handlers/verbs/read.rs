@@ -40,7 +40,7 @@ async fn freshness(state: &State, version: &str) -> Result<Consistency, Status> 
 
 pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
     check_options(call, false)?;
-    let mut limit = call.query.integer("limit")?.and_then(|l| usize::try_from(l).ok()).unwrap_or(0);
+    let mut limit = call.query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
     if call.query.text("resourceVersion") == "0" {
         // resourceVersion 0 is not paginated, as with upstream's watch cache.
         limit = 0;
@@ -53,20 +53,22 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
     let version = parse_version(call.query.text("resourceVersion"))?;
     let token = match call.query.text("continue") {
         "" => None,
-        _ if version.is_some_and(|v| v != 0) => {
+        _ if version.is_some_and(|version| version != 0) => {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
         text => Some(ContinueToken::decode(text).map_err(Status::bad_request)?),
     };
 
-    let exact = call.query.text("resourceVersionMatch") == "Exact"
-        || limit > 0 && call.query.text("resourceVersionMatch").is_empty() && version.is_some_and(|v| v != 0);
+    let is_exact = call.query.text("resourceVersionMatch") == "Exact"
+        || limit > 0
+            && call.query.text("resourceVersionMatch").is_empty()
+            && version.is_some_and(|version| version != 0);
     // At which revision to read, and how fresh "latest" has to be.
     let (revision, fresh) = match (&token, version) {
         (Some(token), _) => (token.revision.unwrap_or(0), Consistency::Linearizable),
-        (None, Some(v)) if exact && v != 0 => {
-            wait_for_revision(state, v).await?;
-            (v, Consistency::Local)
+        (None, Some(requested)) if is_exact && requested != 0 => {
+            wait_for_revision(state, requested).await?;
+            (requested, Consistency::Local)
         }
         (None, _) => (0, freshness(state, call.query.text("resourceVersion")).await?),
     };
@@ -106,8 +108,8 @@ async fn pick_list(
 
     let mut matching_keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
     matching_keys.retain(|key| selection.key_matches(key.as_bytes()));
-    let more = limit > 0 && matching_keys.len() > limit;
-    if more {
+    let has_more = limit > 0 && matching_keys.len() > limit;
+    if has_more {
         matching_keys.truncate(limit);
     }
 
@@ -121,7 +123,7 @@ async fn pick_list(
         }
     }
 
-    let continue_token = match pairs.last().filter(|_| more) {
+    let continue_token = match pairs.last().filter(|_| has_more) {
         Some(last) => {
             let key = after(last);
             let start = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(&key)).into_owned();

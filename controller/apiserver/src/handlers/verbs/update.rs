@@ -79,16 +79,16 @@ async fn stored_for_comparison(state: &State, call: &Call) -> Option<(Revision, 
 
 /// The name of the body must be that of the path.
 pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
-    let given = meta::name(object);
+    let object_name = meta::name(object);
     let wanted = call.name();
-    if given.is_empty() {
+    if object_name.is_empty() {
         return Err(Status::bad_request(format!(
             "the name of the object ({wanted} based on URL) was undeterminable: name must be provided"
         )));
     }
-    if given != wanted {
+    if object_name != wanted {
         return Err(Status::bad_request(format!(
-            "the name of the object ({given}) does not match the name on the URL ({wanted})"
+            "the name of the object ({object_name}) does not match the name on the URL ({wanted})"
         )));
     }
     Ok(())
@@ -133,7 +133,7 @@ async fn change_decoded(
             // The local read may have been stale, so only return an error that holds for the latest version.
             Err(status) if fresh == Consistency::Local => {
                 let latest = state.read_key(&key, Consistency::Linearizable).await?;
-                if latest.as_ref().map(|l| l.revision) == Some(current.revision) {
+                if latest.as_ref().map(|latest| latest.revision) == Some(current.revision) {
                     return Err(status);
                 }
             }
@@ -144,9 +144,9 @@ async fn change_decoded(
 }
 
 /// Whether two encodings are equal, ignoring key order.
-fn is_same(a: &[u8], b: &[u8]) -> bool {
+fn is_same(left: &[u8], right: &[u8]) -> bool {
     let value = |bytes| skiff_objects::size::parse_stored(bytes).ok();
-    a == b || a.len() == b.len() && value(a).is_some_and(|a| Some(a) == value(b))
+    left == right || left.len() == right.len() && value(left).is_some_and(|parsed| Some(parsed) == value(right))
 }
 
 /// Checks the UID and resourceVersion preconditions.

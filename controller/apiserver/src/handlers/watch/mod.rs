@@ -98,8 +98,8 @@ struct Renewals {
 
 pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Status> {
     check_options(call, true)?;
-    let timeout = call.query.integer("timeoutSeconds")?.filter(|s| *s > 0);
-    let timeout = timeout.map(|s| Duration::from_secs(s.unsigned_abs()).min(TIMEOUT_MAX));
+    let timeout = call.query.integer("timeoutSeconds")?.filter(|seconds| *seconds > 0);
+    let timeout = timeout.map(|seconds| Duration::from_secs(seconds.unsigned_abs()).min(TIMEOUT_MAX));
     let selection = Selection::parse(call)?;
     let version = parse_version(call.query.text("resourceVersion"))?;
     let wants_initial = call.query.flag("sendInitialEvents");

@@ -60,9 +60,9 @@ impl ConnectionPool {
                     tls
                 }
             };
-            let start_sweeper = !state.is_sweeping;
+            let should_start_sweeper = !state.is_sweeping;
             state.is_sweeping = true;
-            Ok::<_, String>((tls, start_sweeper))
+            Ok::<_, String>((tls, should_start_sweeper))
         })?;
 
         if start_sweeper {

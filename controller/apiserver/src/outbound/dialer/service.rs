@@ -57,9 +57,9 @@ impl Dialer {
             let pairs = self.store.pairs(keys.iter().map(String::as_bytes), at).map_err(store_status)?;
             return Ok(pairs.iter().map(|pair| Stored::of(pair).decode()).collect());
         }
-        let all = self.store.scan(&format!("{}{scope}", keys::ROOT)).await?;
-        let all = all.kvs.iter().map(|pair| Stored::of(pair).decode());
-        Ok(all.filter(|slice| labels.matches(meta::labels(slice))).collect())
+        let found = self.store.scan(&format!("{}{scope}", keys::ROOT)).await?;
+        let objects = found.kvs.iter().map(|pair| Stored::of(pair).decode());
+        Ok(objects.filter(|slice| labels.matches(meta::labels(slice))).collect())
     }
 }
 
@@ -71,10 +71,11 @@ fn number(port: &Value) -> Option<u16> {
 fn backends(service: &Value, slices: &[Value], port: &str) -> Result<Vec<Backend>, Status> {
     let ports = meta::list_at(service, &["spec", "ports"]);
     let port_number: Option<u16> = port.parse().ok();
-    let is_requested =
-        |p: &&Value| port_number.map_or(p["name"] == port, |port_number| number(&p["port"]) == Some(port_number));
+    let is_requested = |entry: &&Value| {
+        port_number.map_or(entry["name"] == port, |port_number| number(&entry["port"]) == Some(port_number))
+    };
     if meta::str_at(service, &["spec", "type"]) == "ExternalName" {
-        let port = port_number.or_else(|| ports.iter().find(is_requested).and_then(|p| number(&p["port"])));
+        let port = port_number.or_else(|| ports.iter().find(is_requested).and_then(|entry| number(&entry["port"])));
         let host = meta::str_at(service, &["spec", "externalName"]).to_owned();
         return Ok(port.map(|port| Backend::Address { host, port }).into_iter().collect());
     }
@@ -87,14 +88,15 @@ fn backends(service: &Value, slices: &[Value], port: &str) -> Result<Vec<Backend
 
 /// The ready backends in the slices for the named port (empty for the unnamed one).
 pub fn ready(slices: &[Value], port_name: &str) -> Vec<Backend> {
-    let mut all = Vec::new();
+    let mut addresses = Vec::new();
     for slice in slices {
-        let named = meta::list_at(slice, &["ports"]).iter().find(|p| meta::str_at(p, &["name"]) == port_name);
-        let Some(port) = named.and_then(|p| number(&p["port"])) else { continue };
-        let ready = meta::list_at(slice, &["endpoints"]).iter().filter(|e| e["conditions"]["ready"] != false);
-        all.extend(ready.filter_map(|endpoint| backend_of(endpoint, meta::namespace(slice), port)));
+        let named = meta::list_at(slice, &["ports"]).iter().find(|entry| meta::str_at(entry, &["name"]) == port_name);
+        let Some(port) = named.and_then(|entry| number(&entry["port"])) else { continue };
+        let ready =
+            meta::list_at(slice, &["endpoints"]).iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        addresses.extend(ready.filter_map(|endpoint| backend_of(endpoint, meta::namespace(slice), port)));
     }
-    all
+    addresses
 }
 
 fn backend_of(endpoint: &Value, namespace: &str, port: u16) -> Option<Backend> {

@@ -62,7 +62,7 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
-    let verifier = Arc::new(Verifier { chains, own: trusted });
+    let verifier = Arc::new(Verifier { chains, trusted });
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own(credentials)? {
         None => builder.with_no_client_auth(),
@@ -76,7 +76,7 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
 struct Verifier {
     chains: Arc<WebPkiServerVerifier>,
     /// Certificates that are trusted directly as leaves.
-    own: Vec<CertificateDer<'static>>,
+    trusted: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -88,7 +88,9 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.own.iter().any(|own| own == leaf) && !openssl_style::is_trusted(leaf, Side::Server, &self.own, now) {
+        if !self.trusted.iter().any(|certificate| certificate == leaf)
+            && !openssl_style::is_trusted(leaf, Side::Server, &self.trusted, now)
+        {
             return self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;

@@ -15,7 +15,7 @@ pub struct LinkRewriter {
 }
 
 /// Percent-encodes every character that could end an HTML attribute value.
-fn escaped(path: &str) -> String {
+fn escape_path(path: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(byte);
     let escape = |byte: u8| {
         if is_plain(&byte) {
@@ -44,7 +44,7 @@ fn parts(address: &str) -> Option<(&str, &str, &str)> {
 impl LinkRewriter {
     pub fn new(prefix: &str, client_host: &str, backend_host: &str) -> LinkRewriter {
         LinkRewriter {
-            prefix: escaped(prefix.trim_end_matches('/')),
+            prefix: escape_path(prefix.trim_end_matches('/')),
             client_host: client_host.to_owned(),
             backend_host: backend_host.to_owned(),
         }

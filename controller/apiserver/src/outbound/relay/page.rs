@@ -259,7 +259,8 @@ fn length(text: &[u8]) -> Option<usize> {
 fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut at = 1 + name.len();
-    let skip = |at: usize, of: fn(&u8) -> bool| at + tag[at..].iter().take_while(|byte| of(byte)).count();
+    let skip =
+        |at: usize, is_skipped: fn(&u8) -> bool| at + tag[at..].iter().take_while(|byte| is_skipped(byte)).count();
     while !name.is_empty() && at < tag.len() {
         let from = skip(at, |byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
         let to = skip(from, |byte| !byte.is_ascii_whitespace() && !matches!(byte, b'/' | b'>' | b'='));

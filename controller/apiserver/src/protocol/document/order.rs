@@ -18,9 +18,10 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
     if bytes.len() > BYTES_MAX || problems.len() < 2 {
         return problems;
     }
-    let unknown: HashSet<String> = problems.iter().filter_map(|p| p.strip_prefix(UNKNOWN)).map(String::from).collect();
+    let unknown: HashSet<String> =
+        problems.iter().filter_map(|problem| problem.strip_prefix(UNKNOWN)).map(String::from).collect();
     let inside = |path: &str| {
-        let ends = path.char_indices().filter(|(_, c)| matches!(c, '.' | '[' | '"')).map(|(at, _)| at);
+        let ends = path.char_indices().filter(|(_, character)| matches!(character, '.' | '[' | '"')).map(|(at, _)| at);
         ends.skip(1).any(|at| unknown.contains(&format!("{}\"", &path[..at])))
     };
 

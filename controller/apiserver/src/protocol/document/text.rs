@@ -20,8 +20,8 @@ pub fn json(bytes: &[u8]) -> Result<Document, String> {
     let mut duplicates = Vec::new();
     let mut decoder = skiff_json::Deserializer::from_slice(bytes);
     let seed = Node { at: None, duplicates: &mut duplicates };
-    let value = seed.deserialize(&mut decoder).map_err(|e| json_problem(&e, bytes))?;
-    decoder.end().map_err(|e| json_problem(&e, bytes))?;
+    let value = seed.deserialize(&mut decoder).map_err(|error| json_problem(&error, bytes))?;
+    decoder.end().map_err(|error| json_problem(&error, bytes))?;
     Ok(Document { value, duplicates })
 }
 
@@ -31,7 +31,7 @@ pub fn json_problem(error: &skiff_json::Error, bytes: &[u8]) -> String {
         return "unexpected end of JSON input".into();
     }
     let mut offset = 0;
-    for (index, line) in bytes.split(|b| *b == b'\n').enumerate() {
+    for (index, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         if index + 1 == error.line() {
             offset += error.column().saturating_sub(1);
             break;
@@ -54,7 +54,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
         return Ok(document);
     }
 
-    let text = std::str::from_utf8(bytes).map_err(|e| format!("yaml: the text is not UTF-8: {e}"))?;
+    let text = std::str::from_utf8(bytes).map_err(|error| format!("yaml: the text is not UTF-8: {error}"))?;
     let read = |policy| {
         let options = skiff_objects::yaml::options(policy);
         serde_yaml::with_deserializer_from_str_with_options(text, options, |decoder| {
@@ -65,7 +65,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     match read(DuplicateKeyPolicy::Error) {
         Ok(value) => Ok(Document { value, duplicates: Vec::new() }),
         Err(serde_yaml::Error::DuplicateMappingKey { key, location }) => {
-            let value = read(DuplicateKeyPolicy::LastWins).map_err(|e| format!("yaml: {e}"))?;
+            let value = read(DuplicateKeyPolicy::LastWins).map_err(|error| format!("yaml: {error}"))?;
             let first = set_already(&key.unwrap_or_default(), location.line());
             let options = skiff_objects::yaml::options(DuplicateKeyPolicy::PassThrough);
             let mut duplicates = Vec::new();
@@ -78,7 +78,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
             }
             Ok(Document { value, duplicates })
         }
-        Err(e) => Err(format!("yaml: {e}")),
+        Err(error) => Err(format!("yaml: {error}")),
     }
 }
 

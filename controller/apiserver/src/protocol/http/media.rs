@@ -71,20 +71,23 @@ struct Range<'a> {
 }
 
 fn ranges(accept: &str) -> Vec<Range<'_>> {
-    let mut all: Vec<Range<'_>> = accept
+    let mut ranges: Vec<Range<'_>> = accept
         .split(',')
         .map(|item| {
             let mut parts = item.split(';').map(str::trim);
             let media = parts.next().unwrap_or_default();
-            let parameters: Vec<_> =
-                parts.filter_map(|p| p.split_once('=')).map(|(k, v)| (k.trim(), v.trim())).collect();
-            let quality = parameters.iter().find(|(k, _)| *k == "q").and_then(|(_, v)| v.parse::<f32>().ok());
+            let parameters: Vec<_> = parts
+                .filter_map(|parameter| parameter.split_once('='))
+                .map(|(key, value)| (key.trim(), value.trim()))
+                .collect();
+            let quality =
+                parameters.iter().find(|(key, _)| *key == "q").and_then(|(_, value)| value.parse::<f32>().ok());
             Range { media, parameters, quality: (quality.unwrap_or(1.0) * 1000.0) as u32 }
         })
-        .filter(|r| !r.media.is_empty())
+        .filter(|range| !range.media.is_empty())
         .collect();
-    all.sort_by_key(|r| std::cmp::Reverse(r.quality));
-    all
+    ranges.sort_by_key(|range| std::cmp::Reverse(range.quality));
+    ranges
 }
 
 /// The client's most preferred supported format, or `None` (406).
@@ -103,11 +106,11 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
         _ => return None,
     };
 
-    let parameter = |name: &str| range.parameters.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
+    let parameter = |name: &str| range.parameters.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
     if parameter("stream").is_some_and(|schema| schema != "watch") {
         return None;
     }
-    let pretty = parameter("pretty").is_some_and(|v| v == "1" || v == "true");
+    let is_pretty = parameter("pretty").is_some_and(|value| value == "1" || value == "true");
 
     let shape = match (parameter("as"), parameter("g").unwrap_or(""), parameter("v").unwrap_or("")) {
         (None, ..) => Shape::Plain,
@@ -135,7 +138,7 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
         Shape::Partial { .. } => true,
         Shape::Table { .. } | Shape::Discovery { .. } => false,
     };
-    is_supported.then_some(ResponseFormat { format, shape, pretty })
+    is_supported.then_some(ResponseFormat { format, shape, pretty: is_pretty })
 }
 
 /// The media type of a `Content-Type`, without its parameters.

@@ -12,17 +12,22 @@ pub struct Query(Vec<(String, String)>);
 
 impl Query {
     pub fn parse(query: &str) -> Self {
-        let pairs = query.split('&').filter(|p| !p.is_empty());
-        let decode = |t: &str| percent_decode(&t.replace('+', " "));
-        Query(pairs.map(|p| p.split_once('=').unwrap_or((p, ""))).map(|(k, v)| (decode(k), decode(v))).collect())
+        let pairs = query.split('&').filter(|pair| !pair.is_empty());
+        let decode = |text: &str| percent_decode(&text.replace('+', " "));
+        Query(
+            pairs
+                .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+                .map(|(key, value)| (decode(key), decode(value)))
+                .collect(),
+        )
     }
 
     pub fn of(pairs: &[(&str, &str)]) -> Self {
-        Query(pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect())
+        Query(pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
+        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     /// Like [`Query::get`], but returns an empty string for a missing key.
@@ -31,7 +36,7 @@ impl Query {
     }
 
     pub fn all<'q>(&'q self, key: &'q str) -> impl Iterator<Item = &'q str> {
-        self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
+        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     pub fn has(&self, key: &str) -> bool {
@@ -40,37 +45,37 @@ impl Query {
 
     /// Rejects a `timeout` that is not a Go duration, such as `1m30s`.
     pub fn check_timeout(&self) -> Result<(), Status> {
-        let given = self.text("timeout");
-        let unsigned = given.strip_prefix(['+', '-']).unwrap_or(given);
-        let is_digit = |c: char| c.is_ascii_digit() || c == '.';
+        let timeout_text = self.text("timeout");
+        let unsigned = timeout_text.strip_prefix(['+', '-']).unwrap_or(timeout_text);
+        let is_digit = |character: char| character.is_ascii_digit() || character == '.';
         let mut units = unsigned.split(is_digit).filter(|unit| !unit.is_empty());
-        let mut numbers = unsigned.split(|c| !is_digit(c)).filter(|number| !number.is_empty());
+        let mut numbers = unsigned.split(|character| !is_digit(character)).filter(|number| !number.is_empty());
         let is_duration = unsigned.starts_with(is_digit)
             && !unsigned.ends_with(is_digit)
             && units.all(|unit| matches!(unit, "ns" | "us" | "\u{b5}s" | "\u{3bc}s" | "ms" | "s" | "m" | "h"))
             && numbers.all(|number| number.parse::<f64>().is_ok());
-        if is_duration || given.is_empty() || unsigned == "0" {
+        if is_duration || timeout_text.is_empty() || unsigned == "0" {
             return Ok(());
         }
         Err(Status::bad_request(format!(
-            "invalid timeout specified in the request URL: {given:?} is not a duration such as 1m30s"
+            "invalid timeout specified in the request URL: {timeout_text:?} is not a duration such as 1m30s"
         )))
     }
 
     pub fn set(&mut self, key: &str, value: &str) {
-        self.0.retain(|(k, _)| k != key);
+        self.0.retain(|(name, _)| name != key);
         self.0.push((key.into(), value.into()));
     }
 
     /// Replaces all values of a key.
     pub fn set_all(&mut self, key: &str, values: Vec<String>) {
-        self.0.retain(|(k, _)| k != key);
+        self.0.retain(|(name, _)| name != key);
         self.0.extend(values.into_iter().map(|value| (key.to_owned(), value)));
     }
 
     /// A boolean parameter as upstream parses it: present, and neither `false` nor `0`.
     pub fn flag(&self, key: &str) -> bool {
-        self.get(key).is_some_and(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0"))
+        self.get(key).is_some_and(|value| !matches!(value.to_ascii_lowercase().as_str(), "false" | "0"))
     }
 
     /// An integer parameter. Errors use the wording of Go's parser, which clients expect.
@@ -78,8 +83,9 @@ impl Query {
         match self.get(key) {
             None | Some("") => Ok(None),
             Some(text) => text.parse().map(Some).map_err(|_| {
-                let in_range = text.strip_prefix(['-', '+']).unwrap_or(text).bytes().all(|b| b.is_ascii_digit());
-                let problem = if in_range { "value out of range" } else { "invalid syntax" };
+                let is_numeric =
+                    text.strip_prefix(['-', '+']).unwrap_or(text).bytes().all(|byte| byte.is_ascii_digit());
+                let problem = if is_numeric { "value out of range" } else { "invalid syntax" };
                 Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: {problem}"))
             }),
         }
@@ -146,7 +152,7 @@ impl RequestInfo {
     /// Invalid names, unsupported methods and unexpected trailing segments are rejected.
     pub fn parse(method: &str, path: &str, query: &Query) -> Result<Self, Status> {
         let decoded = percent_decode(path);
-        let parts: Vec<&str> = decoded.split('/').filter(|p| !p.is_empty()).collect();
+        let parts: Vec<&str> = decoded.split('/').filter(|part| !part.is_empty()).collect();
         let slash = if decoded.ends_with('/') { "/" } else { "" };
         let canonical = if parts.is_empty() { "/".into() } else { format!("/{}{slash}", parts.join("/")) };
         let mut info = RequestInfo { verb: method.to_ascii_lowercase(), path: canonical, ..Default::default() };

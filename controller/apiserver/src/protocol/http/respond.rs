@@ -123,7 +123,9 @@ pub fn response(code: u16, content_type: &'static str, body: impl Into<Body>) ->
 
 pub fn status(status: &Status, output: ResponseFormat) -> Response {
     let mut response = document(status.code(), to_bytes(&status.to_value()), output);
-    if let Some(seconds) = status.details.as_ref().map(|d| d.retry_after_seconds).filter(|s| *s > 0) {
+    if let Some(seconds) =
+        status.details.as_ref().map(|details| details.retry_after_seconds).filter(|seconds| *seconds > 0)
+    {
         response.headers_mut().insert(http::header::RETRY_AFTER, HeaderValue::from(seconds));
     }
     if status.code() == 401 {
@@ -139,14 +141,14 @@ const WARNINGS_BYTES_MAX: usize = 4096;
 pub fn add_warnings(response: &mut Response, warnings: &[String]) {
     let name = HeaderName::from_static("warning");
     // As upstream: beyond 4 KiB in all, each is cut to 256 characters; beyond that, the rest is left out.
-    let long = warnings.iter().map(String::len).sum::<usize>() > WARNINGS_BYTES_MAX;
+    let is_too_long = warnings.iter().map(String::len).sum::<usize>() > WARNINGS_BYTES_MAX;
     let mut left = WARNINGS_BYTES_MAX;
     for text in warnings {
-        let text: String = if long { text.chars().take(256).collect() } else { text.clone() };
+        let text: String = if is_too_long { text.chars().take(256).collect() } else { text.clone() };
         let Some(after) = left.checked_sub(text.len()) else { break };
         left = after;
         let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
-        let clean: String = escaped.chars().filter(|c| !c.is_control()).collect();
+        let clean: String = escaped.chars().filter(|character| !character.is_control()).collect();
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{clean}\"").as_bytes()) {
             response.headers_mut().append(name.clone(), value);
         }

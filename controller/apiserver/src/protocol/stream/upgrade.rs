@@ -33,8 +33,9 @@ impl Upgrade {
     pub async fn take(parts: &mut Parts, websocket: &[&'static str], spdy: &[&'static str]) -> Result<Self, Status> {
         if requests_upgrade(parts, "websocket") {
             let upgrade = WebSocketUpgrade::from_request_parts(parts, &()).await;
-            let upgrade = upgrade.map_err(|e| Status::bad_request(format!("the WebSocket cannot be opened: {e}")))?;
-            let requested: Vec<&str> = upgrade.requested_protocols().filter_map(|v| v.to_str().ok()).collect();
+            let upgrade =
+                upgrade.map_err(|error| Status::bad_request(format!("the WebSocket cannot be opened: {error}")))?;
+            let requested: Vec<&str> = upgrade.requested_protocols().filter_map(|value| value.to_str().ok()).collect();
             let requested = if requested.is_empty() { vec![""] } else { requested };
             let protocol = choose(&requested, websocket)?;
             let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX);
@@ -43,8 +44,8 @@ impl Upgrade {
         }
 
         if requests_upgrade(parts, "SPDY/3.1") {
-            let values = parts.headers.get_all(STREAM_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
-            let requested: Vec<&str> = values.flat_map(|v| v.split(',')).map(str::trim).collect();
+            let values = parts.headers.get_all(STREAM_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+            let requested: Vec<&str> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
             let protocol = choose(&requested, spdy)?;
             let on_upgrade = parts.extensions.remove::<OnUpgrade>();
             let on_upgrade = on_upgrade.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
@@ -57,12 +58,12 @@ impl Upgrade {
 
 /// Whether the client requests an upgrade to this protocol.
 pub fn requests_upgrade(parts: &Parts, protocol: &str) -> bool {
-    let values = parts.headers.get_all(UPGRADE).iter().filter_map(|v| v.to_str().ok());
-    values.flat_map(|v| v.split(',')).any(|v| v.trim().eq_ignore_ascii_case(protocol))
+    let values = parts.headers.get_all(UPGRADE).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case(protocol))
 }
 
 fn choose(requested: &[&str], known: &[&'static str]) -> Result<&'static str, Status> {
-    let found = known.iter().find(|k| requested.contains(k));
+    let found = known.iter().find(|protocol| requested.contains(protocol));
     found.copied().ok_or_else(|| {
         let message = format!("unable to negotiate protocol: client supports {requested:?}, server supports {known:?}");
         Status::failure(403, "Forbidden", message)

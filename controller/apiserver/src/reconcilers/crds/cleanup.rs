@@ -42,10 +42,11 @@ pub struct CrdFinalizers(HashMap<String, FinalizerTask>);
 
 impl CrdFinalizers {
     /// Starts a task for each deleted CRD, and stops tasks that are obsolete. `client` is fenced to `term`.
-    pub fn sync(&mut self, client: &Client, term: Term, definitions: &CrdCache, all: &[Arc<Definition>]) {
-        let is_held =
-            |definition: &&Arc<Definition>| definition.metadata.finalizers.iter().any(|f| f == CLEANUP_FINALIZER);
-        let deleted: HashMap<&str, &Arc<Definition>> = all
+    pub fn sync(&mut self, client: &Client, term: Term, definitions: &CrdCache, all_definitions: &[Arc<Definition>]) {
+        let is_held = |definition: &&Arc<Definition>| {
+            definition.metadata.finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER)
+        };
+        let deleted: HashMap<&str, &Arc<Definition>> = all_definitions
             .iter()
             .filter(|definition| definition.is_being_deleted())
             .filter(is_held)
@@ -169,8 +170,11 @@ async fn find(client: &Client, definition: &Definition) -> Result<Option<Value>,
 async fn remove_finalizer(client: &Client, definition: &Definition) -> Result<(), Status> {
     let kind = super::kind()?;
     let Some(mut object) = find(client, definition).await? else { return Ok(()) };
-    let left: Vec<String> =
-        meta::finalizers(&object).into_iter().filter(|f| *f != CLEANUP_FINALIZER).map(String::from).collect();
+    let left: Vec<String> = meta::finalizers(&object)
+        .into_iter()
+        .filter(|finalizer| *finalizer != CLEANUP_FINALIZER)
+        .map(String::from)
+        .collect();
     meta::set(&mut object, "finalizers", left);
     client.update(&kind, "", object).await.map(drop)
 }

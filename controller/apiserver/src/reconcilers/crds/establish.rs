@@ -20,13 +20,17 @@ pub(super) fn kind() -> Result<Arc<Kind>, Status> {
 }
 
 /// Updates a CRD's status if it is out of date.
-pub async fn update_status(client: &Client, definition: &Definition, all: &[Arc<Definition>]) -> Result<(), Status> {
+pub async fn update_status(
+    client: &Client,
+    definition: &Definition,
+    all_definitions: &[Arc<Definition>],
+) -> Result<(), Status> {
     if custom::is_settled(definition) {
         return Ok(());
     }
     let kind = super::kind()?;
     let Some(mut object) = client.find(&kind, "", &definition.metadata.name).await? else { return Ok(()) };
-    let others = TakenNames::of(definition, all.iter().map(|other| &**other));
+    let others = TakenNames::of(definition, all_definitions.iter().map(|other| &**other));
     let Some(status) = custom::desired_status(definition, &object, &others, client.outside().now()) else {
         return Ok(());
     };

@@ -23,10 +23,10 @@ pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
     loop {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
-        let all = if leading.is_leader() { definitions.all() } else { Vec::new() };
+        let all_definitions = if leading.is_leader() { definitions.all() } else { Vec::new() };
         let client = client.fenced(leading.term);
-        finalizers.sync(&client, leading.term, &definitions, &all);
-        let is_done = establish_all(&client, &all).await;
+        finalizers.sync(&client, leading.term, &definitions, &all_definitions);
+        let is_done = establish_all(&client, &all_definitions).await;
 
         backoff = if is_done { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
@@ -38,10 +38,10 @@ pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
 }
 
 /// Updates the status of all CRDs that are not being deleted. Returns whether all updates succeeded.
-async fn establish_all(client: &Client, all: &[Arc<Definition>]) -> bool {
+async fn establish_all(client: &Client, all_definitions: &[Arc<Definition>]) -> bool {
     let mut result = Ok(());
-    for definition in all.iter().filter(|definition| !definition.is_being_deleted()) {
-        result = result.and(establish::update_status(client, definition, all).await);
+    for definition in all_definitions.iter().filter(|definition| !definition.is_being_deleted()) {
+        result = result.and(establish::update_status(client, definition, all_definitions).await);
     }
     report_round("updating the status of a CRD", result).is_some()
 }

@@ -33,7 +33,7 @@ fn kind(group: &str, resource: &str) -> Result<Arc<Kind>, Status> {
     kinds::by_resource(group, "v1", resource).ok_or_else(Status::no_such_resource)
 }
 
-async fn all(client: &Client, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
+async fn list_all(client: &Client, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
     let found = client.state.scan(&keys::prefix_of(group, resource)).await?;
     Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
 }
@@ -95,10 +95,10 @@ pub async fn run(client: Client, ranges: ServiceRanges) -> TaskResult {
 async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
     ensure(client).await?;
     let kind = kind(GROUP, "servicecidrs")?;
-    let existing = all(client, GROUP, "servicecidrs").await?;
+    let existing = list_all(client, GROUP, "servicecidrs").await?;
     let taken: Vec<IpAddr> = match existing.iter().any(meta::is_being_deleted) {
         true => {
-            let addresses = all(client, GROUP, "ipaddresses").await?;
+            let addresses = list_all(client, GROUP, "ipaddresses").await?;
             let managed = addresses
                 .iter()
                 .filter(|address| meta::label(address, allocation::MANAGED_BY) == Some(allocation::MANAGER));
@@ -150,8 +150,8 @@ async fn read<N, S>(
 async fn repair(client: &Client) -> Result<(), Status> {
     let kind = kind(GROUP, "ipaddresses")?;
     let allocations =
-        async { Ok((all(client, GROUP, "ipaddresses").await?, allocation::legacy_records(&client.state).await?)) };
-    let ((addresses, earlier), services) = read(allocations, all(client, "", "services")).await?;
+        async { Ok((list_all(client, GROUP, "ipaddresses").await?, allocation::legacy_records(&client.state).await?)) };
+    let ((addresses, earlier), services) = read(allocations, list_all(client, "", "services")).await?;
     allocation::delete_orphaned_records(&client.state, &earlier, &services).await?;
 
     let (missing, unused) = plan::mismatches(&services, &addresses, allocation::MANAGER);

@@ -39,8 +39,8 @@ fn set_ready(object: &Value, status: &str, reason: &str, message: &str, now: Tim
     if is_set { Step::Nothing } else { Step::SetCondition(condition) }
 }
 
-/// The next step for one of `all`. `taken` are the allocated IPs.
-pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
+/// The next step for one of `all_cidrs`. `taken` are the allocated IPs.
+pub fn step(object: &Value, all_cidrs: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
     let has_finalizer = meta::finalizers(object).contains(&FINALIZER);
     let Some(since) = meta::deletion_timestamp(object) else {
         if !has_finalizer {
@@ -55,11 +55,12 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
         return Step::Nothing;
     }
 
-    let others = all.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
+    let others =
+        all_cidrs.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
     let others: Vec<ServiceCidr> = others.flat_map(ranges).collect();
-    let has = |all: &[ServiceCidr], address: IpAddr| all.iter().any(|range| range.offset(address).is_some());
-    let own = ranges(object);
-    if taken.iter().any(|address| has(&own, *address) && !has(&others, *address)) {
+    let contains = |cidrs: &[ServiceCidr], address: IpAddr| cidrs.iter().any(|range| range.offset(address).is_some());
+    let own_ranges = ranges(object);
+    if taken.iter().any(|address| contains(&own_ranges, *address) && !contains(&others, *address)) {
         let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
         return set_ready(object, "False", "Terminating", message, now);
@@ -73,12 +74,12 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
 
 /// Returns the Service IPs that lack an IPAddress, and the IPAddresses that no Service uses.
 pub fn mismatches(services: &[Value], addresses: &[Value], managed: &str) -> (Vec<(String, Value)>, Vec<String>) {
-    let of = |service: &Value| {
+    let cluster_ips = |service: &Value| {
         let ips = meta::list_at(service, &["spec", "clusterIPs"]).iter().filter_map(Value::as_str);
         ips.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect::<Vec<_>>()
     };
     let held: BTreeMap<String, &Value> =
-        services.iter().flat_map(|service| of(service).into_iter().map(move |ip| (ip, service))).collect();
+        services.iter().flat_map(|service| cluster_ips(service).into_iter().map(move |ip| (ip, service))).collect();
     let known: BTreeSet<&str> = addresses.iter().map(meta::name).collect();
     let missing = held.iter().filter(|(ip, _)| !known.contains(ip.as_str()));
     let is_ours = |address: &&Value| meta::label(address, "ipaddress.kubernetes.io/managed-by") == Some(managed);

@@ -37,8 +37,10 @@ impl SelectorAttrs {
 
     /// Whether the field selector matches. Name and namespace are ignored here and checked against the key.
     pub fn matches_fields(&self, selector: &FieldSelector) -> bool {
-        let own = selector.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
-        own.into_iter().all(|term| (find(&self.fields, &term.field).unwrap_or_default() == term.value) != term.negated)
+        let field_terms = selector.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
+        field_terms
+            .into_iter()
+            .all(|term| (find(&self.fields, &term.field).unwrap_or_default() == term.value) != term.negated)
     }
 }
 

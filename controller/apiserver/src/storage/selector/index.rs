@@ -50,7 +50,7 @@ struct KindIndex {
     /// Keys that cannot be decrypted. While there are any, lists fall back to a scan, which reports the error.
     unreadable: BTreeSet<Symbol>,
     /// The keys of the objects that have a pair.
-    with: HashMap<(By, Symbol, Symbol), KeySet>,
+    keys_by_pair: HashMap<(By, Symbol, Symbol), KeySet>,
 }
 
 /// The index. See [`super`].
@@ -104,12 +104,18 @@ impl Index for SelectorIndex {
 
     fn set_kinds(&mut self, registry: &Arc<Registry>, outdated: &[String]) {
         for key_prefix in outdated {
-            let keys = self.kinds.get(key_prefix).map(|of| of.entries.keys().cloned().collect::<Vec<_>>());
-            keys.into_iter().flatten().for_each(|key| self.apply(&key, None));
+            let keys = self.kinds.get(key_prefix).map(|index| index.entries.keys().cloned().collect::<Vec<_>>());
+            for key in keys.into_iter().flatten() {
+                self.apply(&key, None);
+            }
             self.kinds.remove(key_prefix);
             match KindIndex::of(registry, key_prefix) {
-                Some(empty) => drop(self.kinds.insert(key_prefix.clone(), empty)),
-                None => drop(self.wanted.get_mut().remove(key_prefix)),
+                Some(empty) => {
+                    self.kinds.insert(key_prefix.clone(), empty);
+                }
+                None => {
+                    self.wanted.get_mut().remove(key_prefix);
+                }
             }
         }
         self.registry = registry.clone();
@@ -121,7 +127,7 @@ impl Index for SelectorIndex {
         let entry = object.map(|json| {
             let marks = SelectorAttrs::of(&kind_index.kind, json);
             let mut intern_pairs = |pairs: &[(String, String)]| {
-                pairs.iter().map(|(k, v)| (interner.intern(k), interner.intern(v))).collect()
+                pairs.iter().map(|(key, value)| (interner.intern(key), interner.intern(value))).collect()
             };
             Entry { labels: intern_pairs(&marks.labels), fields: intern_pairs(&marks.fields) }
         });
@@ -140,7 +146,7 @@ impl Index for SelectorIndex {
 impl KindIndex {
     fn of(registry: &Registry, key_prefix: &str) -> Option<KindIndex> {
         let kind = kind_at(registry, key_prefix)?;
-        Some(KindIndex { kind, entries: BTreeMap::new(), unreadable: BTreeSet::new(), with: HashMap::new() })
+        Some(KindIndex { kind, entries: BTreeMap::new(), unreadable: BTreeSet::new(), keys_by_pair: HashMap::new() })
     }
 
     fn set(&mut self, key: &str, new: Option<Entry>, interner: &mut Interner) {
@@ -154,13 +160,13 @@ impl KindIndex {
         let (key, old) = old.unwrap_or_else(|| (Symbol::from(key), Vec::new()));
         let new_pairs = new.as_ref().map(pairs).unwrap_or_default();
         for pair in new_pairs.iter().filter(|pair| !old.contains(pair)) {
-            self.with.entry(pair.clone()).or_default().insert(key.clone());
+            self.keys_by_pair.entry(pair.clone()).or_default().insert(key.clone());
         }
         for pair in old.into_iter().filter(|pair| !new_pairs.contains(pair)) {
-            if let Some(keys) = self.with.get_mut(&pair) {
+            if let Some(keys) = self.keys_by_pair.get_mut(&pair) {
                 keys.remove(&key);
                 if keys.is_empty() {
-                    self.with.remove(&pair);
+                    self.keys_by_pair.remove(&pair);
                 }
             }
         }
@@ -179,27 +185,33 @@ impl KindIndex {
     }
 
     fn matches(&self, entry: &Entry, query: &SelectorQuery<'_>) -> bool {
-        let own = query.fields.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
+        let field_terms = query.fields.terms().iter().filter(|term| !field_selector::is_in_key(&term.field));
         query.labels.matches_with(|name| find(&entry.labels, name))
-            && own.into_iter().all(|t| (find(&entry.fields, &t.field).unwrap_or_default() == t.value) != t.negated)
+            && field_terms
+                .into_iter()
+                .all(|term| (find(&entry.fields, &term.field).unwrap_or_default() == term.value) != term.negated)
     }
 
     /// The smallest candidate set for the equality requirements, or `None` if there are none.
     fn narrowest(&self, query: &SelectorQuery<'_>) -> Option<&KeySet> {
         static NONE: KeySet = KeySet::none();
         let labels = query.labels.exact_pairs().map(|(name, value)| (By::Label, name, value));
-        let required = query.fields.terms().iter().filter(|t| !t.negated && !t.value.is_empty());
-        let own = required
-            .filter(|t| !field_selector::is_in_key(&t.field))
-            .map(|t| (By::Field, t.field.as_str(), t.value.as_str()));
-        let of = |(by, name, value): (By, &str, &str)| self.with.get(&(by, name.into(), value.into())).unwrap_or(&NONE);
-        labels.chain(own).map(of).min_by_key(|keys| keys.len())
+        let required = query.fields.terms().iter().filter(|term| !term.negated && !term.value.is_empty());
+        let field_lookups = required
+            .filter(|term| !field_selector::is_in_key(&term.field))
+            .map(|term| (By::Field, term.field.as_str(), term.value.as_str()));
+        let keys_with = |(source, name, value): (By, &str, &str)| {
+            self.keys_by_pair.get(&(source, name.into(), value.into())).unwrap_or(&NONE)
+        };
+        labels.chain(field_lookups).map(keys_with).min_by_key(|keys| keys.len())
     }
 }
 
 fn pairs(entry: &Entry) -> Vec<(By, Symbol, Symbol)> {
-    let of = |by: By, pairs: &Pairs| pairs.iter().map(|(k, v)| (by, k.clone(), v.clone())).collect::<Vec<_>>();
-    [of(By::Label, &entry.labels), of(By::Field, &entry.fields)].concat()
+    let index_keys = |source: By, pairs: &Pairs| {
+        pairs.iter().map(|(key, value)| (source, key.clone(), value.clone())).collect::<Vec<_>>()
+    };
+    [index_keys(By::Label, &entry.labels), index_keys(By::Field, &entry.fields)].concat()
 }
 
 impl SelectorIndex {
@@ -343,7 +355,7 @@ mod tests {
         for key in all.objects.keys().cloned().collect::<Vec<_>>() {
             all.remove(&key);
         }
-        let is_empty = |kind: &KindIndex| kind.entries.is_empty() && kind.with.is_empty();
+        let is_empty = |kind: &KindIndex| kind.entries.is_empty() && kind.keys_by_pair.is_empty();
         assert!(all.index.kinds.values().all(is_empty), "deleted objects leave nothing in the index");
         assert_eq!(all.index.interner.len(), 0);
     }

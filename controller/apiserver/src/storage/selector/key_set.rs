@@ -25,17 +25,21 @@ impl KeySet {
     pub fn insert(&mut self, key: Symbol) {
         match self {
             KeySet::Many(keys) if keys.is_empty() => *self = KeySet::One(key),
-            KeySet::Many(keys) => drop(keys.insert(key)),
-            KeySet::One(only) if *only == key => {}
-            KeySet::One(only) => *self = KeySet::Many(BTreeSet::from([only.clone(), key])),
+            KeySet::Many(keys) => {
+                keys.insert(key);
+            }
+            KeySet::One(single) if *single == key => {}
+            KeySet::One(single) => *self = KeySet::Many(BTreeSet::from([single.clone(), key])),
         }
     }
 
     pub fn remove(&mut self, key: &str) {
         match self {
-            KeySet::One(only) if **only == *key => *self = KeySet::none(),
+            KeySet::One(single) if **single == *key => *self = KeySet::none(),
             KeySet::One(_) => {}
-            KeySet::Many(keys) => drop(keys.remove(key)),
+            KeySet::Many(keys) => {
+                keys.remove(key);
+            }
         }
     }
 
@@ -55,11 +59,11 @@ impl KeySet {
         let range = |keys: &'k BTreeSet<Symbol>| -> btree_set::Range<'k, Symbol> {
             keys.range::<str, _>((Bound::Included(from), Bound::Unbounded))
         };
-        let (only, many) = match self {
-            KeySet::One(only) => (Some(only).filter(|only| &***only >= from), None),
+        let (single, many) = match self {
+            KeySet::One(single) => (Some(single).filter(|single| &***single >= from), None),
             KeySet::Many(keys) => (None, Some(range(keys))),
         };
-        only.into_iter().chain(many.into_iter().flatten())
+        single.into_iter().chain(many.into_iter().flatten())
     }
 }
 

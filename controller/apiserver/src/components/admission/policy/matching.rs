@@ -86,7 +86,7 @@ impl Denial {
 }
 
 pub struct PolicyMatches<'p, P> {
-    pub all: Vec<PolicyMatch<'p, P>>,
+    pub matches: Vec<PolicyMatch<'p, P>>,
     /// Denials from policies that could not be evaluated and fail closed.
     pub denials: Vec<Denial>,
 }
@@ -98,7 +98,7 @@ pub async fn find<'p, P>(
     policies: &'p [BoundPolicy<P>],
     head: impl Fn(&P) -> &PolicyCommon,
 ) -> Result<PolicyMatches<'p, P>, Status> {
-    let mut cases = PolicyMatches { all: Vec::new(), denials: Vec::new() };
+    let mut cases = PolicyMatches { matches: Vec::new(), denials: Vec::new() };
     let subject = &write.subject;
     let attributes = subject.attributes();
     let kinds = &subject.kinds;
@@ -134,7 +134,7 @@ pub async fn find<'p, P>(
             match params {
                 Ok(params) => {
                     let case = PolicyMatch { old, params, ..case };
-                    cases.all.push(case);
+                    cases.matches.push(case);
                 }
                 Err(ParamError::Misconfigured(reason)) if head.fails_closed => {
                     cases.denials.push(case.denial(format!("failed to configure binding: {reason}")));

@@ -40,8 +40,8 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
     }
     let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(false) };
     let before = write.subject.endpoint_form(object).into_owned();
-    let PolicyMatches { all, denials: refusals } =
-        matching::find(&write, &before, &policies.mutating, |p| &p.head).await?;
+    let PolicyMatches { matches, denials: refusals } =
+        matching::find(&write, &before, &policies.mutating, |policy| &policy.head).await?;
 
     let mut current = before.clone();
     let mut failures: Vec<String> = refusals.iter().map(|denial| denial.message("policy")).collect();
@@ -51,7 +51,7 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
         if round > 0 && current == before {
             break;
         }
-        for case in all.iter().filter(|case| !is_reinvocation || case.policy.is_reinvoked) {
+        for case in matches.iter().filter(|case| !is_reinvocation || case.policy.is_reinvoked) {
             if let Err(reason) = apply_policy(&write, case, &mut current).await
                 && case.policy.head.fails_closed
             {
@@ -121,13 +121,14 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
 
     let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
     let object = write.subject.endpoint_form(object);
-    let PolicyMatches { all, denials } = matching::find(&write, &object, &policies.validating, |p| &p.head).await?;
+    let PolicyMatches { matches, denials } =
+        matching::find(&write, &object, &policies.validating, |policy| &policy.head).await?;
 
     let policy_kind = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
         denials.iter().map(|denial| (denial.message(policy_kind), "Invalid".into())).collect();
     let mut forms = VersionedObject::new(&write.subject, &object);
-    for case in &all {
+    for case in &matches {
         match forms.in_version(&case.converted).await {
             Ok(object) => evaluate(admission, &write, case, &object, &mut denied),
             Err(error) if case.policy.head.fails_closed => {

@@ -49,13 +49,13 @@ pub async fn collect(
 
     let namespace = namespace_of(&kind, reference, namespace).map_err(ParamError::Misconfigured)?;
     let found = match reference.name.as_str() {
-        "" => selected(chain, &kind, namespace, reference).await?,
+        "" => select_params(chain, &kind, namespace, reference).await?,
         name => {
             let mut found = chain.context.read(&kind, namespace, name, Consistency::Local).await?;
             if found.is_none() {
                 found = chain.context.read(&kind, namespace, name, Consistency::Linearizable).await?;
             }
-            let found = converted(chain, &kind, found.into_iter().collect()).await?;
+            let found = convert_params(chain, &kind, found.into_iter().collect()).await?;
             found.iter().map(Stored::decode).collect()
         }
     };
@@ -80,18 +80,18 @@ fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) ->
 }
 
 /// A conversion failure counts as a binding error rather than a store error, so `failurePolicy: Ignore` applies to it.
-async fn converted(chain: &AdmissionChain, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, ParamError> {
+async fn convert_params(chain: &AdmissionChain, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, ParamError> {
     let to_error = |status: Status| ParamError::Misconfigured(format!("failed to convert params: {}", status.message));
     convert::to_kind(&chain.converter, kind, found).await.map_err(to_error)
 }
 
-async fn selected(
+async fn select_params(
     chain: &AdmissionChain,
     kind: &Kind,
     namespace: &str,
     reference: &ParamRef,
 ) -> Result<Vec<Value>, ParamError> {
     let found = chain.context.scan(&keys::scope(kind, namespace)).await?;
-    let objects = converted(chain, kind, found.kvs.iter().map(Stored::of).collect()).await?;
+    let objects = convert_params(chain, kind, found.kvs.iter().map(Stored::of).collect()).await?;
     Ok(objects.iter().map(Stored::decode).filter(|object| reference.selects(object)).collect())
 }

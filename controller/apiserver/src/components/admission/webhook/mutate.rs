@@ -36,11 +36,12 @@ pub async fn mutate(
 
         let place = format!("round_{}_index_{index}", rounds.number());
         let versioned = subject.convert_to(&kind, &current).await?;
-        let called = invoke(&subject, webhook, &kind, &versioned, Phase::Admit).await;
-        let patch =
-            called.into_result(admission, webhook, &place).map(|response| response.and_then(|response| response.patch));
+        let invocation = invoke(&subject, webhook, &kind, &versioned, Phase::Admit).await;
+        let patch = invocation
+            .into_result(admission, webhook, &place)
+            .map(|response| response.and_then(|response| response.patch));
         let changed = match &patch {
-            Ok(Some(patch)) => patched(&subject, webhook, &kind, &versioned, patch),
+            Ok(Some(patch)) => apply_patch(&subject, webhook, &kind, &versioned, patch),
             Ok(None) => Ok(None),
             Err(denial) => Err(denial.clone()),
         };
@@ -69,18 +70,18 @@ pub async fn mutate(
 fn audit_annotations(webhook: &Webhook, place: &str, is_mutated: bool, patch: Option<&[u8]>) -> Vec<(String, String)> {
     let Webhook { configuration, name, .. } = webhook;
     let audit_annotations = json!({"configuration": configuration, "webhook": name, "mutated": is_mutated});
-    let mut all = vec![(format!("mutation.webhook.admission.k8s.io/{place}"), audit_annotations.to_string())];
+    let mut annotations = vec![(format!("mutation.webhook.admission.k8s.io/{place}"), audit_annotations.to_string())];
     let patch = patch.and_then(|patch| skiff_json::from_slice::<Value>(patch).ok());
     if let Some(patch) = patch.filter(|patch| *patch != json!([])) {
         let audit_annotations =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        all.push((format!("patch.webhook.admission.k8s.io/{place}"), audit_annotations.to_string()));
+        annotations.push((format!("patch.webhook.admission.k8s.io/{place}"), audit_annotations.to_string()));
     }
-    all
+    annotations
 }
 
 /// Applies a patch, then prunes and defaults the result like a request body. Returns `None` if nothing changed.
-fn patched(
+fn apply_patch(
     subject: &Subject<'_>,
     webhook: &Webhook,
     kind: &Arc<Kind>,

@@ -59,7 +59,7 @@ pub fn set_options(kind: &str, query: &mut Query, options: &Value) {
         query.set_all(
             name,
             match value {
-                Some(Value::Array(all)) => all.iter().map(text).collect(),
+                Some(Value::Array(items)) => items.iter().map(text).collect(),
                 Some(value) => vec![text(value)],
                 None => Vec::new(),
             },

@@ -31,9 +31,9 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
     });
 
     let mut outcome = Ok(());
-    for (index, (called, (webhook, _))) in join_all(calls).await.into_iter().zip(&matching).enumerate() {
-        let settled =
-            called.and_then(|called| called.into_result(admission, webhook, &format!("round_0_index_{index}")));
+    for (index, (invocation, (webhook, _))) in join_all(calls).await.into_iter().zip(&matching).enumerate() {
+        let settled = invocation
+            .and_then(|invocation| invocation.into_result(admission, webhook, &format!("round_0_index_{index}")));
         outcome = outcome.and(settled.map(drop));
     }
     outcome

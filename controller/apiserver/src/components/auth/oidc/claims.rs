@@ -80,8 +80,9 @@ impl Reader<'_> {
         for (index, extra) in from.extra.iter().enumerate() {
             let at = format!("{at}.extra[{index}]");
             let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
-            let is_reserved =
-                ["kubernetes.io", "k8s.io"].iter().any(|of| domain == *of || domain.ends_with(&format!(".{of}")));
+            let is_reserved = ["kubernetes.io", "k8s.io"]
+                .iter()
+                .any(|reserved| domain == *reserved || domain.ends_with(&format!(".{reserved}")));
             if domain.is_empty() || extra.key != extra.key.to_lowercase() || is_reserved {
                 let detail = "must be a lowercase, domain-prefixed path outside kubernetes.io and k8s.io, such as example.org/foo";
                 self.problems.push(FieldError::invalid(format!("{at}.key"), extra.key.as_str(), detail));
@@ -157,7 +158,7 @@ impl ClaimRules {
         };
         for (key, expression) in &self.extra {
             let values: Vec<String> =
-                texts(&expression.value(claims)?, key)?.into_iter().filter(|v| !v.is_empty()).collect();
+                texts(&expression.value(claims)?, key)?.into_iter().filter(|value| !value.is_empty()).collect();
             if !values.is_empty() {
                 user.extra.insert(key.clone(), values);
             }

@@ -123,7 +123,7 @@ impl OidcOptions {
         let prefix = match self.username_prefix.as_str() {
             "-" => String::new(),
             "" if username_claim != "email" => format!("{}#", self.issuer_url),
-            given => given.to_owned(),
+            prefix => prefix.to_owned(),
         };
 
         let required = self.required_claims.iter().map(|pair| {

@@ -31,14 +31,14 @@ impl IssuerSettings {
     /// The configuration is invalid. The error names the file, the field and the reason.
     pub fn load(config: &Config, options: &AuthenticationOptions) -> anyhow::Result<IssuerSettings> {
         let AuthenticationOptions { configuration, oidc, .. } = options;
-        let own = config.tokens.issuer();
+        let cluster_issuer = config.tokens.issuer();
         match (configuration, oidc) {
             (None, None) => Ok(IssuerSettings::default()),
             (Some(_), Some(_)) => bail!(
                 "an authentication configuration and --oidc flags are mutually exclusive; add the issuer to the file"
             ),
             (Some(path), None) => {
-                let settings = config_file::load(path, |text| IssuerSettings::parse(text, own))?;
+                let settings = config_file::load(path, |text| IssuerSettings::parse(text, cluster_issuer))?;
                 if !config.anonymous && settings.anonymous.is_some() {
                     bail!("{}: anonymous: conflicts with --no-anonymous; use only one of them", path.display());
                 }
@@ -52,18 +52,18 @@ impl IssuerSettings {
                 };
                 let from_flags =
                     AuthenticationConfiguration { jwt: vec![options.authenticator(ca_pem)], anonymous: None };
-                IssuerSettings::of(&from_flags, own)
+                IssuerSettings::of(&from_flags, cluster_issuer)
                     .map_err(|error| anyhow::anyhow!("invalid --oidc flags (shown as configuration fields): {error}"))
             }
         }
     }
 
-    /// `own` is the cluster's service account issuer, which the configuration must not list.
-    fn parse(text: &str, own: &str) -> Result<IssuerSettings, String> {
-        IssuerSettings::of(&config_file::parse(text, "AuthenticationConfiguration", &VERSIONS)?, own)
+    /// `cluster_issuer` is the cluster's service account issuer, which the configuration must not list.
+    fn parse(text: &str, cluster_issuer: &str) -> Result<IssuerSettings, String> {
+        IssuerSettings::of(&config_file::parse(text, "AuthenticationConfiguration", &VERSIONS)?, cluster_issuer)
     }
 
-    fn of(config: &AuthenticationConfiguration, own: &str) -> Result<IssuerSettings, String> {
+    fn of(config: &AuthenticationConfiguration, cluster_issuer: &str) -> Result<IssuerSettings, String> {
         let mut problems = Vec::new();
         let mut issuers: Vec<(IssuerConfig, ClaimRules)> = Vec::new();
         for (index, authenticator) in config.jwt.iter().enumerate() {
@@ -72,7 +72,7 @@ impl IssuerSettings {
             if issuers.iter().any(|(known, _)| known.url == url) {
                 problems.push(FieldError::duplicate(format!("{at}.issuer.url"), url));
             }
-            if url == own {
+            if url == cluster_issuer {
                 let detail = "this is the issuer of the cluster's own service accounts";
                 problems.push(FieldError::invalid(format!("{at}.issuer.url"), url, detail));
             }
@@ -107,8 +107,8 @@ impl Issuers {
     fn replace(&self, trusted: IssuerSettings) {
         let before = self.now();
         let start = |(config, rules): (IssuerConfig, ClaimRules)| {
-            let same = before.issuers.iter().find(|issuer| issuer.config == config);
-            Issuer::start(config, rules, same)
+            let unchanged = before.issuers.iter().find(|issuer| issuer.config == config);
+            Issuer::start(config, rules, unchanged)
         };
         let issuers = trusted.issuers.into_iter().map(start).collect();
         let anonymous = trusted.anonymous;
@@ -120,9 +120,9 @@ impl Issuers {
         self.replace(trusted);
         if let Some(path) = options.configuration.clone() {
             let tasks = tasks.with((self.clone(), config.tokens.issuer().to_owned()));
-            tasks.spawn("authentication-config", move |(issuers, own)| {
+            tasks.spawn("authentication-config", move |(issuers, cluster_issuer)| {
                 config_file::watch_file(path.clone(), move |text| {
-                    issuers.replace(IssuerSettings::parse(text, &own)?);
+                    issuers.replace(IssuerSettings::parse(text, &cluster_issuer)?);
                     Ok(())
                 })
             });

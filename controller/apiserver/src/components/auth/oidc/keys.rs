@@ -114,9 +114,9 @@ impl Key {
         let signed = token.signed.as_bytes();
         let signature = token.signature.as_slice();
         match (&self.material, token.algorithm.as_str()) {
-            (Material::Rsa { n, e }, algorithm) => {
-                rsa(algorithm).is_some_and(|how| RsaPublicKeyComponents { n, e }.verify(how, signed, signature).is_ok())
-            }
+            (Material::Rsa { n, e }, algorithm) => rsa(algorithm).is_some_and(|parameters| {
+                RsaPublicKeyComponents { n, e }.verify(parameters, signed, signature).is_ok()
+            }),
             (Material::P256(point), "ES256") => {
                 UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point).verify(signed, signature).is_ok()
             }

@@ -240,9 +240,9 @@ impl AccessWebhook {
 /// Fills in empty fields for match conditions, so that `request.resourceAttributes.group != 'apps'` also works for the
 /// core group.
 fn with_empty_fields(mut spec: Value) -> Value {
-    let fill = |of: &mut Value, names: &[&str], empty: &Value| {
-        for name in names.iter().filter(|name| of.get(**name).is_none()).collect::<Vec<_>>() {
-            of[*name] = empty.clone();
+    let fill = |object: &mut Value, names: &[&str], empty: &Value| {
+        for name in names.iter().filter(|name| object.get(**name).is_none()).collect::<Vec<_>>() {
+            object[*name] = empty.clone();
         }
     };
     fill(&mut spec, &["user", "uid"], &json!(""));

@@ -92,14 +92,14 @@ pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     Ok(Value::Object(object))
 }
 
-fn message(of: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) -> Result<(), DecodeError> {
+fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) -> Result<(), DecodeError> {
     for item in Wire(bytes) {
         let (number, scalar) = item?;
         // Fields that are newer than the table are dropped, like unknown fields.
-        let Some(field) = of.numbered(number) else { continue };
+        let Some(field) = descriptor.numbered(number) else { continue };
 
         match field.shape {
-            Shape::Inline => match (field.of, scalar) {
+            Shape::Inline => match (field.field_type, scalar) {
                 (Type::Message(inner), Scalar::Bytes(bytes)) => {
                     message(table::message(inner), bytes, out, limits.deeper()?)?
                 }
@@ -107,14 +107,14 @@ fn message(of: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) 
             },
             Shape::One => {
                 let value = single(field, scalar, limits)?;
-                if field.zero != Zero::Absence || !is_zero(&value, field.of) {
+                if field.zero != Zero::Absence || !is_zero(&value, field.field_type) {
                     out.insert(field.name.into(), value);
                 }
             }
             Shape::List => {
                 let list = out.entry(field.name).or_insert_with(|| json!([]));
                 let Value::Array(list) = list else { continue };
-                match (field.of, scalar) {
+                match (field.field_type, scalar) {
                     // Numbers may also come packed into one field.
                     (Type::Int | Type::Bool, Scalar::Bytes(mut packed)) => {
                         while !packed.is_empty() {
@@ -156,16 +156,18 @@ fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(S
     let value = match value {
         Some(value) => value,
         // An absent value is the zero of its type.
-        None if matches!(field.of, Type::Int | Type::Bool | Type::Double) => single(field, Scalar::Number(0), limits)?,
+        None if matches!(field.field_type, Type::Int | Type::Bool | Type::Double) => {
+            single(field, Scalar::Number(0), limits)?
+        }
         None => single(field, Scalar::Bytes(&[]), limits)?,
     };
     Ok((key, value))
 }
 
 /// Whether Go would omit the value from JSON. Messages and times that are present are kept.
-fn is_zero(value: &Value, of: Type) -> bool {
+fn is_zero(value: &Value, field_type: Type) -> bool {
     match value {
-        Value::String(text) => text.is_empty() && !matches!(of, Type::Time { .. }),
+        Value::String(text) => text.is_empty() && !matches!(field_type, Type::Time { .. }),
         Value::Number(number) => number.as_f64() == Some(0.0),
         Value::Bool(on) => !on,
         _ => false,
@@ -174,7 +176,7 @@ fn is_zero(value: &Value, of: Type) -> bool {
 
 fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result<Value, DecodeError> {
     let mismatch = |expected| DecodeError::Mismatch(field.name.into(), expected);
-    Ok(match (field.of, scalar) {
+    Ok(match (field.field_type, scalar) {
         (Type::String, Scalar::Bytes(bytes)) => json!(String::from_utf8_lossy(bytes)),
         (Type::Bytes, Scalar::Bytes(bytes)) => json!(base64::engine::general_purpose::STANDARD.encode(bytes)),
         (Type::Int, Scalar::Number(number)) => json!(number as i64),

@@ -36,43 +36,43 @@ pub fn document(json: &[u8]) -> Option<Bytes> {
     let text = |key: &str| peek_text(json, &[key]).unwrap_or_default();
     let api_version = text("apiVersion");
     let kind = text("kind");
-    let of = of_document(&api_version, &kind)?;
-    enveloped(&api_version, &kind, json.len(), |writer| writer.object(of, json)).ok()
+    let descriptor = of_document(&api_version, &kind)?;
+    wrap_in_envelope(&api_version, &kind, json.len(), |writer| writer.object(descriptor, json)).ok()
 }
 
 /// The apiVersion, kind name and message of an object in this shape.
-fn named(kind: &Kind, shape: Shape) -> Result<(String, &str, &'static Message), Status> {
-    let (api_version, name, of) = match shape {
+fn describe_type(kind: &Kind, shape: Shape) -> Result<(String, &str, &'static Message), Status> {
+    let (api_version, name, descriptor) = match shape {
         Shape::Partial { beta, .. } => (meta_version(beta).to_owned(), PARTIAL, table::common(PARTIAL)),
         _ => (kind.api_version(), kind.kind.as_str(), table::of_kind(&kind.api_version(), &kind.kind)),
     };
-    let of =
-        of.ok_or_else(|| Status::internal_error(format!("{name} has no protobuf encoding; request JSON instead")))?;
-    Ok((api_version, name, of))
+    let descriptor = descriptor
+        .ok_or_else(|| Status::internal_error(format!("{name} has no protobuf encoding; request JSON instead")))?;
+    Ok((api_version, name, descriptor))
 }
 
 /// A stored object, or its metadata.
 pub fn object(kind: &Kind, object: &Stored, shape: Shape) -> Result<Bytes, Status> {
-    let (api_version, name, of) = named(kind, shape)?;
+    let (api_version, name, descriptor) = describe_type(kind, shape)?;
     let mut json = Vec::with_capacity(object.bytes.len() + 40);
     object.write_to(&mut json, false);
-    enveloped(&api_version, name, json.len(), |writer| writer.object(of, &json))
+    wrap_in_envelope(&api_version, name, json.len(), |writer| writer.object(descriptor, &json))
 }
 
 /// Encodes a list one object at a time, so it needs no memory beyond the output.
 pub fn list(list: &List, metadata: &Value, shape: Shape) -> Result<Bytes, Status> {
-    let (api_version, name, of) = named(&list.kind, shape)?;
+    let (api_version, name, descriptor) = describe_type(&list.kind, shape)?;
     let name = if name == PARTIAL { format!("{PARTIAL}List") } else { list.kind.list_kind.clone() };
     let size = list.items.iter().map(|item| item.bytes.len()).sum::<usize>();
-    enveloped(&api_version, &name, size, |writer| {
-        if let Some(of) = table::common("ListMeta") {
-            writer.field(1, of, metadata.to_string().as_bytes())?;
+    wrap_in_envelope(&api_version, &name, size, |writer| {
+        if let Some(descriptor) = table::common("ListMeta") {
+            writer.field(1, descriptor, metadata.to_string().as_bytes())?;
         }
         let mut json = Vec::new();
         for item in list.converted() {
             json.clear();
             item.write_to(&mut json, false);
-            writer.field(2, of, &json)?;
+            writer.field(2, descriptor, &json)?;
         }
         Ok(())
     })
@@ -86,11 +86,13 @@ pub fn event(out: &mut Vec<u8>, kind: &str, object: &[u8]) {
     let parts = [name.as_slice(), kind.as_bytes(), inner.as_slice(), raw.as_slice(), object];
     let len: usize = parts.iter().map(|part| part.len()).sum();
     out.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
-    parts.into_iter().for_each(|part| out.extend_from_slice(part));
+    for part in parts {
+        out.extend_from_slice(part);
+    }
 }
 
 /// Wraps the output of `write` in an envelope. `size` is a capacity hint.
-fn enveloped(
+fn wrap_in_envelope(
     api_version: &str,
     kind: &str,
     size: usize,

@@ -56,14 +56,14 @@ pub struct Field {
     pub number: u64,
     pub name: &'static str,
     pub shape: Shape,
-    pub of: Type,
+    pub field_type: Type,
     pub zero: Zero,
 }
 
 impl Field {
     /// Whether Go writes the field even when it is unset. Optional fields and lists are omitted.
     pub fn is_always_written(&self) -> bool {
-        self.shape == Shape::One && self.zero != Zero::Value && !matches!(self.of, Type::Bytes | Type::Strings)
+        self.shape == Shape::One && self.zero != Zero::Value && !matches!(self.field_type, Type::Bytes | Type::Strings)
     }
 }
 
@@ -80,7 +80,7 @@ impl Message {
 
     /// The field with this JSON name, including fields of inlined messages.
     pub fn named(&self, name: &str) -> Option<&Field> {
-        self.fields.iter().find_map(|field| match (field.shape, field.of) {
+        self.fields.iter().find_map(|field| match (field.shape, field.field_type) {
             (Shape::Inline, Type::Message(inner)) => message(inner).named(name),
             _ => (field.name == name).then_some(field),
         })
@@ -115,7 +115,7 @@ fn load() -> Tables {
     let mut tables = Tables::default();
     let mut rows = Vec::new();
     let mut section = "";
-    for line in TABLE.lines().filter(|l| !l.starts_with('#')) {
+    for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
         match (line.strip_prefix('@'), line.split_once(' ')) {
             (Some(name), _) => section = name,
             (None, parts) => {
@@ -135,11 +135,12 @@ fn add_lists(tables: &mut Tables) {
     let common = |name: &str| tables.index.get(&format!("{COMMON}:{name}")).copied();
     let (Some(list), Some(metadata)) = (common("ListMeta"), common("ObjectMeta")) else { return };
     // The table is still being built, so lookups by name are not allowed here.
-    let is_object = |at: usize| tables.messages[at].numbered(1).is_some_and(|f| f.of == Type::Message(metadata));
+    let is_object =
+        |at: usize| tables.messages[at].numbered(1).is_some_and(|field| field.field_type == Type::Message(metadata));
     let kinds: Vec<(String, usize)> =
         tables.index.iter().filter(|(_, at)| is_object(**at)).map(|(name, at)| (format!("{name}List"), *at)).collect();
     for (name, item) in kinds {
-        let field = |number, name, shape, of| Field { number, name, shape, of, zero: Zero::Absence };
+        let field = |number, name, shape, field_type| Field { number, name, shape, field_type, zero: Zero::Absence };
         let fields = vec![
             field(1, "metadata", Shape::One, Type::Message(list)),
             field(2, "items", Shape::List, Type::Message(item)),
@@ -152,19 +153,25 @@ fn add_lists(tables: &mut Tables) {
 fn message_row(section: &str, fields: &'static str, index: &HashMap<String, usize>) -> Message {
     let field = |text: &'static str| {
         let (name, rest) = text.split_once('=')?;
-        let (number, of) = rest.split_once(':')?;
-        let (of, zero) = match of.as_bytes().last()? {
-            b'!' => (&of[..of.len() - 1], Zero::Value),
-            b'+' => (&of[..of.len() - 1], Zero::Always),
-            _ => (of, Zero::Absence),
+        let (number, field_type) = rest.split_once(':')?;
+        let (field_type, zero) = match field_type.as_bytes().last()? {
+            b'!' => (&field_type[..field_type.len() - 1], Zero::Value),
+            b'+' => (&field_type[..field_type.len() - 1], Zero::Always),
+            _ => (field_type, Zero::Absence),
         };
-        let (of, shape) = match of.as_bytes().first()? {
-            b'[' => (of.trim_matches(['[', ']']), Shape::List),
-            b'{' => (of.trim_matches(['{', '}']), Shape::Map),
-            b'^' => (&of[1..], Shape::Inline),
-            _ => (of, Shape::One),
+        let (field_type, shape) = match field_type.as_bytes().first()? {
+            b'[' => (field_type.trim_matches(['[', ']']), Shape::List),
+            b'{' => (field_type.trim_matches(['{', '}']), Shape::Map),
+            b'^' => (&field_type[1..], Shape::Inline),
+            _ => (field_type, Shape::One),
         };
-        Some(Field { number: number.parse().ok()?, name, shape, of: type_named(section, of, index)?, zero })
+        Some(Field {
+            number: number.parse().ok()?,
+            name,
+            shape,
+            field_type: type_named(section, field_type, index)?,
+            zero,
+        })
     };
 
     let mut fields: Vec<Field> = fields.split_whitespace().filter_map(field).collect();
@@ -211,7 +218,7 @@ mod tests {
     #[test]
     fn fields_are_found_by_name_and_by_number() {
         let volume = of_kind("v1", "Volume").unwrap();
-        let source = message(match volume.numbered(2).unwrap().of {
+        let source = message(match volume.numbered(2).unwrap().field_type {
             Type::Message(source) => source,
             other => panic!("{other:?}"),
         });

@@ -67,10 +67,10 @@ pub enum FrameError {
 
 pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
     let first = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-    let fin = bytes[4] & FLAG_FIN != 0;
+    let is_final = bytes[4] & FLAG_FIN != 0;
     let len = u32::from_be_bytes([0, bytes[5], bytes[6], bytes[7]]) as usize;
     if first & CONTROL == 0 {
-        return Ok(Head::Data { stream: first, fin, len });
+        return Ok(Head::Data { stream: first, fin: is_final, len });
     }
     let version = (first >> 16) as u16 & 0x7fff;
     if version != VERSION {
@@ -79,13 +79,13 @@ pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
     if len > CONTROL_BYTES_MAX {
         return Err(FrameError::TooLarge(len));
     }
-    Ok(Head::Control { kind: first as u16, fin, len })
+    Ok(Head::Control { kind: first as u16, fin: is_final, len })
 }
 
 /// Reads the rest of a control frame.
 pub fn control(kind: u16, fin: bool, body: &[u8], inflater: &mut Inflater) -> Result<Frame, FrameError> {
     let number = |at: usize| {
-        let bytes = body.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or(FrameError::Truncated(kind))?;
+        let bytes = body.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).ok_or(FrameError::Truncated(kind))?;
         Ok::<u32, FrameError>(u32::from_be_bytes(bytes))
     };
     let mut block = |at: usize| {
@@ -111,11 +111,13 @@ pub fn control(kind: u16, fin: bool, body: &[u8], inflater: &mut Inflater) -> Re
 /// Writes a frame.
 pub fn encode(frame: &Frame, deflater: &mut Deflater) -> Result<Vec<u8>, FrameError> {
     let control = |kind: u16, fin: bool, body: &[&[u8]]| {
-        let len = body.iter().map(|b| b.len()).sum::<usize>();
+        let len = body.iter().map(|part| part.len()).sum::<usize>();
         let mut out = Vec::with_capacity(HEAD_BYTES + len);
         out.extend((CONTROL | u32::from(VERSION) << 16 | u32::from(kind)).to_be_bytes());
         out.extend(((u32::from(fin) * u32::from(FLAG_FIN)) << 24 | len as u32).to_be_bytes());
-        body.iter().for_each(|b| out.extend(*b));
+        for part in body {
+            out.extend(*part);
+        }
         out
     };
 

@@ -39,7 +39,9 @@ impl Inflater {
             let written = self.stream.total_out();
             match self.stream.decompress(input, &mut chunk, FlushDecompress::Sync) {
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.stream.set_dictionary(&dictionary()).map_err(|e| HeaderError::Inflate(e.to_string()))?;
+                    self.stream
+                        .set_dictionary(&dictionary())
+                        .map_err(|error| HeaderError::Inflate(error.to_string()))?;
                 }
                 Err(error) => return Err(HeaderError::Inflate(error.to_string())),
                 Ok(_) => {}
@@ -78,7 +80,7 @@ impl Default for Deflater {
 impl Deflater {
     pub fn write(&mut self, headers: &Headers) -> Result<Vec<u8>, HeaderError> {
         if !self.primed {
-            self.stream.set_dictionary(&dictionary()).map_err(|e| HeaderError::Inflate(e.to_string()))?;
+            self.stream.set_dictionary(&dictionary()).map_err(|error| HeaderError::Inflate(error.to_string()))?;
             self.primed = true;
         }
 
@@ -89,7 +91,7 @@ impl Deflater {
             let before = self.stream.total_in();
             out.reserve(256);
             let result = self.stream.compress_vec(input, &mut out, FlushCompress::Sync);
-            result.map_err(|e| HeaderError::Inflate(e.to_string()))?;
+            result.map_err(|error| HeaderError::Inflate(error.to_string()))?;
             input = &input[(self.stream.total_in() - before) as usize..];
             // Spare capacity means that the flush is complete.
             if input.is_empty() && out.len() < out.capacity() {

@@ -32,13 +32,14 @@ pub struct Writer {
 
 impl Writer {
     /// Appends an object without its length: the fields of a message, in order.
-    pub fn object(&mut self, of: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
-        ObjectSeed { writer: self, of, number: None }.deserialize(&mut skiff_json::Deserializer::from_slice(json))
+    pub fn object(&mut self, descriptor: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
+        ObjectSeed { writer: self, descriptor, number: None }
+            .deserialize(&mut skiff_json::Deserializer::from_slice(json))
     }
 
     /// Appends an object as the field `number` of the message that is being written.
-    pub fn field(&mut self, number: u64, of: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
-        ObjectSeed { writer: self, of, number: Some(number) }
+    pub fn field(&mut self, number: u64, descriptor: &'static Message, json: &[u8]) -> Result<(), skiff_json::Error> {
+        ObjectSeed { writer: self, descriptor, number: Some(number) }
             .deserialize(&mut skiff_json::Deserializer::from_slice(json))
     }
 
@@ -63,10 +64,14 @@ impl Writer {
 
     /// Reads a message's fields and appends them in order. Returns the range of the unordered copy, which the caller
     /// discards.
-    fn fields<'de, A: MapAccess<'de>>(&mut self, of: &'static Message, mut map: A) -> Result<Range<usize>, A::Error> {
+    fn fields<'de, A: MapAccess<'de>>(
+        &mut self,
+        descriptor: &'static Message,
+        mut map: A,
+    ) -> Result<Range<usize>, A::Error> {
         let begin = self.out.len();
         let first = self.parts.len();
-        while let Some(found) = map.next_key_seed(Name(of))? {
+        while let Some(found) = map.next_key_seed(Name(descriptor))? {
             let Some(field) = found else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
@@ -78,29 +83,29 @@ impl Writer {
             }
         }
         let unordered = begin..self.out.len();
-        self.arrange(of, first);
+        self.arrange(descriptor, first);
         self.parts.truncate(first);
         Ok(unordered)
     }
 
     /// Appends the fields of a message in order, out of the parts from `first` on.
-    fn arrange(&mut self, of: &'static Message, first: usize) {
-        for field in &of.fields {
-            if let (Shape::Inline, Type::Message(inner)) = (field.shape, field.of) {
+    fn arrange(&mut self, descriptor: &'static Message, first: usize) {
+        for field in &descriptor.fields {
+            if let (Shape::Inline, Type::Message(inner)) = (field.shape, field.field_type) {
                 let begin = self.out.len();
                 self.arrange(table::message(inner), first);
                 self.close(field.number, begin..begin);
             } else if let Some(part) = self.parts[first..].iter().find(|part| std::ptr::eq(part.field, field)) {
                 self.out.extend_from_within(part.bytes.clone());
             } else if field.is_always_written() {
-                self.empty(field.number, field.of);
+                self.empty(field.number, field.field_type);
             }
         }
     }
 
     /// Writes what Go writes for an unset value.
-    fn empty(&mut self, number: u64, of: Type) {
-        match of {
+    fn empty(&mut self, number: u64, field_type: Type) {
+        match field_type {
             Type::Int | Type::Bool => self.number(number, 0),
             Type::Double => self.double(number, 0.0),
             Type::Quantity => self.bytes(number, &[10, 1, b'0']),
@@ -127,7 +132,9 @@ impl Writer {
     /// Writes a nested message whose fields, from 1, are these numbers.
     fn numbers(&mut self, number: u64, values: &[i64]) {
         let begin = self.out.len();
-        (1..).zip(values).for_each(|(number, value)| self.number(number, *value as u64));
+        for (number, value) in (1..).zip(values) {
+            self.number(number, *value as u64);
+        }
         self.close(number, begin..begin);
     }
 
@@ -140,8 +147,8 @@ impl Writer {
     }
 
     /// Writes a JSON string. Returns `None` if it is invalid for the type.
-    fn text(&mut self, number: u64, of: Type, text: &str) -> Option<()> {
-        match of {
+    fn text(&mut self, number: u64, field_type: Type, text: &str) -> Option<()> {
+        match field_type {
             Type::String => self.bytes(number, text.as_bytes()),
             Type::Bytes => self.bytes(number, &skiff_types::base64::decode(text)?),
             Type::Time { .. } if text.is_empty() => self.bytes(number, &[]),
@@ -167,12 +174,12 @@ impl Writer {
     }
 
     /// Writes a JSON integer.
-    fn integer(&mut self, number: u64, of: Type, value: i64) -> Option<()> {
-        match of {
+    fn integer(&mut self, number: u64, field_type: Type, value: i64) -> Option<()> {
+        match field_type {
             Type::Int => self.number(number, value as u64),
             Type::Double => self.double(number, value as f64),
             Type::IntOrString => self.int_or_string(number, Ok(value)),
-            Type::Quantity => return self.text(number, of, &value.to_string()),
+            Type::Quantity => return self.text(number, field_type, &value.to_string()),
             _ => return None,
         }
         Some(())
@@ -212,7 +219,7 @@ impl FieldHeader {
 /// A top-level object, written as a field of the current message or as the message itself.
 struct ObjectSeed<'w> {
     writer: &'w mut Writer,
-    of: &'static Message,
+    descriptor: &'static Message,
     number: Option<u64>,
 }
 
@@ -232,7 +239,7 @@ impl<'de> Visitor<'de> for ObjectSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
-        let unordered = self.writer.fields(self.of, map)?;
+        let unordered = self.writer.fields(self.descriptor, map)?;
         match self.number {
             Some(number) => self.writer.close(number, unordered),
             None => drop(self.writer.out.drain(unordered)),
@@ -289,7 +296,7 @@ impl Content<'_> {
     /// Treats null, or a value of the wrong type, as unset. One bad stored object must not break lists of its kind.
     fn skip_invalid(self) {
         if self.is_entry {
-            self.writer.empty(self.number, self.field.of);
+            self.writer.empty(self.number, self.field.field_type);
         }
     }
 }
@@ -298,7 +305,7 @@ impl<'de> DeserializeSeed<'de> for Content<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        if self.field.of != Type::Raw || !self.is_one() {
+        if self.field.field_type != Type::Raw || !self.is_one() {
             return json.deserialize_any(self);
         }
         let raw: &RawValue = serde::Deserialize::deserialize(json)?;
@@ -316,7 +323,7 @@ impl<'de> Visitor<'de> for Content<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} for {}", self.field.of, self.field.name)
+        write!(f, "{:?} for {}", self.field.field_type, self.field.name)
     }
 
     fn visit_unit<E>(self) -> Result<(), E> {
@@ -325,7 +332,7 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<(), E> {
-        match self.field.of {
+        match self.field.field_type {
             Type::Bool if self.is_one() => self.writer.number(self.number, value.into()),
             Type::Choice(_) if self.is_one() => self.writer.numbers(self.number, &[value.into()]),
             _ => self.skip_invalid(),
@@ -334,7 +341,7 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<(), E> {
-        let written = if self.is_one() { self.writer.integer(self.number, self.field.of, value) } else { None };
+        let written = if self.is_one() { self.writer.integer(self.number, self.field.field_type, value) } else { None };
         written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
@@ -350,7 +357,7 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
-        match self.field.of {
+        match self.field.field_type {
             Type::Double if self.is_one() => self.writer.double(self.number, value),
             Type::Quantity if self.is_one() => return self.visit_str(&value.to_string()),
             _ if value.fract() == 0.0 && value.abs() < 1e15 => return self.visit_i64(value as i64),
@@ -360,14 +367,14 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        let written = if self.is_one() { self.writer.text(self.number, self.field.of, text) } else { None };
+        let written = if self.is_one() { self.writer.text(self.number, self.field.field_type, text) } else { None };
         written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
         let begin = self.writer.out.len();
-        let list = match (self.shape(), self.field.of) {
+        let list = match (self.shape(), self.field.field_type) {
             (Shape::List, _) => Some((self.number, self.field)),
             (_, Type::Strings) => Some((1, &ITEMS)),
             (_, Type::Choice(index)) => table::message(index).named("list").map(|list| (list.number, list)),
@@ -390,7 +397,7 @@ impl<'de> Visitor<'de> for Content<'_> {
         let is_entry = self.is_entry;
         let Content { writer, number, field, .. } = self;
 
-        match (shape, field.of) {
+        match (shape, field.field_type) {
             (Shape::Map, _) => return entries(writer, number, field, map),
             (Shape::One, Type::Message(index)) => {
                 let unordered = writer.fields(table::message(index), map)?;
@@ -402,7 +409,9 @@ impl<'de> Visitor<'de> for Content<'_> {
                 if let Some(allows) = choice.named("allows") {
                     writer.number(allows.number, 1);
                 }
-                if let Some((schema, Type::Message(index))) = choice.named("schema").map(|schema| (schema, schema.of)) {
+                if let Some((schema, Type::Message(index))) =
+                    choice.named("schema").map(|schema| (schema, schema.field_type))
+                {
                     let unordered = writer.fields(table::message(index), map)?;
                     writer.close(schema.number, unordered);
                 }
@@ -418,7 +427,8 @@ impl<'de> Visitor<'de> for Content<'_> {
 }
 
 /// The items field of a wrapped string list.
-static ITEMS: Field = Field { number: 1, name: "items", shape: Shape::List, of: Type::String, zero: Zero::Absence };
+static ITEMS: Field =
+    Field { number: 1, name: "items", shape: Shape::List, field_type: Type::String, zero: Zero::Absence };
 
 /// The entries of a map, in order of their keys.
 fn entries<'de, A: MapAccess<'de>>(

@@ -35,7 +35,7 @@ fn output_matches_go() {
 fn scalars_have_their_messages() {
     // Encodes one JSON value as field 1 of a message.
     let check = |of: Type, shape: Shape, json: &str, expect: &[u8]| {
-        let field = Field { number: 1, name: "f", shape, of, zero: Zero::Value };
+        let field = Field { number: 1, name: "f", shape, field_type: of, zero: Zero::Value };
         let mut writer = Writer::default();
         let field: &'static Field = Box::leak(Box::new(field));
         let content = Content { writer: &mut writer, number: 1, field, is_entry: false };
