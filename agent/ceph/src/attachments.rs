@@ -75,7 +75,7 @@ impl NodeStorage {
     /// unless a store revision after `revision` authorized that.
     pub async fn mount(&self, image: &str, revision: u64) -> Result<PathBuf> {
         let _turn = self.lock_volume(image).await?;
-        let mut attachment = self.attached(image, revision, &[]).await?;
+        let mut attachment = self.ensure_attached(image, revision, &[]).await?;
 
         attachment.is_held = true;
         self.save(&attachment)?;
@@ -95,7 +95,7 @@ impl NodeStorage {
 
     pub(crate) async fn publish(&self, wanted: Publication) -> Result<()> {
         let _turn = self.lock_volume(&wanted.image).await?;
-        let mut attachment = self.attached(&wanted.image, wanted.revision, &wanted.options).await?;
+        let mut attachment = self.ensure_attached(&wanted.image, wanted.revision, &wanted.options).await?;
         attachment.targets.insert(wanted.target.clone());
         self.save(&attachment)?;
 
@@ -154,7 +154,7 @@ impl NodeStorage {
     }
 
     /// Returns a working attachment.
-    async fn attached(&self, image: &str, revision: u64, options: &[String]) -> Result<Attachment> {
+    async fn ensure_attached(&self, image: &str, revision: u64, options: &[String]) -> Result<Attachment> {
         if let Some(attachment) = self.attachment(image)? {
             let Some(fault) = self.fault(&attachment).await? else { return Ok(attachment) };
             self.discard(&attachment, fault).await?;

@@ -74,8 +74,8 @@ pub async fn serve(storage: Arc<NodeStorage>) -> TaskResult {
 struct Driver(Arc<NodeStorage>);
 
 fn capabilities(numbers: &[i32]) -> Reply<Capabilities> {
-    let each = numbers.iter().map(|&number| csi::Capability { rpc: Some(csi::Numbered { number }) });
-    Ok(Response::new(Capabilities { capabilities: each.collect() }))
+    let capabilities = numbers.iter().map(|&number| csi::Capability { rpc: Some(csi::Numbered { number }) });
+    Ok(Response::new(Capabilities { capabilities: capabilities.collect() }))
 }
 
 fn failure(error: anyhow::Error) -> Status {

@@ -77,8 +77,9 @@ impl NodeStorage {
 
     /// Returns false while an image that is to replace a running one has not passed its check.
     fn has_checked_images(&self, spec: &Spec) -> Result<bool> {
-        let own = spec.daemons().filter(|daemon| daemon.node == self.node);
-        let wanted = own.map(|daemon| (daemon.id.as_str(), &daemon.image)).chain([("client", &spec.client_image)]);
+        let local_daemons = spec.daemons().filter(|daemon| daemon.node == self.node);
+        let wanted =
+            local_daemons.map(|daemon| (daemon.id.as_str(), &daemon.image)).chain([("client", &spec.client_image)]);
         let checked = self.paths.started(CHECKED, Duration::ZERO)?;
 
         for (id, image) in wanted {

@@ -81,7 +81,9 @@ async fn follow_epoch(storage: &NodeStorage, epoch: &watch::Sender<Option<u64>>)
     loop {
         storage.wait_until_enabled().await?;
         match lease::epoch(&storage.bridge, &storage.node).await {
-            Ok(current) => drop(epoch.send_replace(Some(current))),
+            Ok(current) => {
+                epoch.send_replace(Some(current));
+            }
             Err(error) => tracing::debug!("cannot read the storage lease: {error:#}"),
         }
         sleep(EPOCH_INTERVAL).await;

@@ -112,10 +112,10 @@ impl NodeStorage {
         );
 
         *self.observed_nodes.lock() = nodes;
-        self.spec.send_if_modified(|own| {
-            let is_newer = is_foreign || compare(own.as_deref(), &spec) == Offer::Newer;
+        self.spec.send_if_modified(|current| {
+            let is_newer = is_foreign || compare(current.as_deref(), &spec) == Offer::Newer;
             if is_newer {
-                *own = Some(Arc::new(spec));
+                *current = Some(Arc::new(spec));
             }
             is_newer
         });
@@ -191,7 +191,7 @@ impl NodeStorage {
 pub async fn reason_to_stay(paths: &Paths) -> Result<Option<String>> {
     let bridge = Bridge::new(paths);
     let Some(spec) = paths::read_json::<Spec>(&paths.spec())? else { return Ok(None) };
-    let Some(own) = spec.daemons().find(|daemon| paths.daemon(&daemon.id).exists()) else { return Ok(None) };
+    let Some(local_daemon) = spec.daemons().find(|daemon| paths.daemon(&daemon.id).exists()) else { return Ok(None) };
 
-    Ok(bridge.observe().await?.reason_to_stay(&spec, &own.node))
+    Ok(bridge.observe().await?.reason_to_stay(&spec, &local_daemon.node))
 }

@@ -33,20 +33,20 @@ async fn finish(paths: &Paths, bridge: &Bridge, id: &str) -> Result<()> {
     paths::write(&dir.join(PREPARED), "")
 }
 
-pub async fn monitor(paths: &Paths, bridge: &Bridge, spec: &Spec, own: &Monitor) -> Result<()> {
-    let id = &own.daemon.id;
+pub async fn monitor(paths: &Paths, bridge: &Bridge, spec: &Spec, local_monitor: &Monitor) -> Result<()> {
+    let id = &local_monitor.daemon.id;
     paths::remove_all(&paths.daemon(id))?;
     skiff_runtime::private::dir(&paths.daemon(id))?;
 
     let entry = |monitor: &Monitor| format!("[{}]", monitor_address(monitor.address));
-    let members = first_map(&spec.monitors, own);
+    let members = first_map(&spec.monitors, local_monitor);
     let members: Vec<_> = members.into_iter().map(|monitor| (&monitor.daemon.id, entry(monitor))).collect();
     let map = format!("{RUN}/monmap");
     let mut command = vec!["monmaptool", &map, "--create", "--clobber", "--enable-all-features", "--fsid", &spec.fsid];
     command.extend(members.iter().flat_map(|(name, address)| ["--addv", name, address]));
     bridge.run(&command).await?;
 
-    let data = data_dir(&own.daemon);
+    let data = data_dir(&local_monitor.daemon);
     let keyring = "/etc/ceph/keyring";
     bridge
         .run(&["ceph-mon", "--mkfs", "--id", id, "--mon-data", &data, "--monmap", &map, "--keyring", keyring])
@@ -54,8 +54,8 @@ pub async fn monitor(paths: &Paths, bridge: &Bridge, spec: &Spec, own: &Monitor)
     finish(paths, bridge, id).await
 }
 
-pub async fn osd(paths: &Paths, bridge: &Bridge, own: &Osd) -> Result<()> {
-    let uuid = &own.daemon.id;
+pub async fn osd(paths: &Paths, bridge: &Bridge, osd: &Osd) -> Result<()> {
+    let uuid = &osd.daemon.id;
     let dir = paths.daemon(uuid);
 
     // Ceph accepts a repeated request only with the same key.
@@ -67,13 +67,13 @@ pub async fn osd(paths: &Paths, bridge: &Bridge, own: &Osd) -> Result<()> {
     paths::write(&dir.join("keyring"), &format!("[osd.{number}]\nkey = {key}\n"))?;
 
     let block = dir.join("block");
-    let size_bytes = own.size_bytes;
-    match &own.disk {
+    let size_bytes = osd.size_bytes;
+    match &osd.disk {
         Some(disk) => link_disk(&block, disk, uuid).await?,
         None => tokio::task::spawn_blocking(move || preallocate(&block, size_bytes)).await??,
     }
 
-    let data = data_dir(&own.daemon);
+    let data = data_dir(&osd.daemon);
     bridge
         .run(&["ceph-osd", "--mkfs", "--no-mon-config", "--id", &number, "--osd-uuid", uuid, "--osd-data", &data])
         .await?;

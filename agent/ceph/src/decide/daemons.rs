@@ -15,10 +15,10 @@ pub enum Offer {
     Foreign,
 }
 
-pub fn compare(own: Option<&Spec>, offered: &Spec) -> Offer {
-    match own {
-        Some(own) if own.fsid != offered.fsid => Offer::Foreign,
-        Some(own) if own.generation >= offered.generation => Offer::Stale,
+pub fn compare(current: Option<&Spec>, offered: &Spec) -> Offer {
+    match current {
+        Some(current) if current.fsid != offered.fsid => Offer::Foreign,
+        Some(current) if current.generation >= offered.generation => Offer::Stale,
         _ => Offer::Newer,
     }
 }
@@ -41,8 +41,11 @@ pub fn daemon_data(is_prepared: bool, membership: Membership) -> DaemonData {
 
 /// The members of a new monitor's first map. A monitor that is not in its map joins the others, and never forms a
 /// quorum of its own.
-pub fn first_map<'a>(monitors: &'a [Monitor], own: &Monitor) -> Vec<&'a Monitor> {
-    monitors.iter().filter(|other| if own.initial { other.initial } else { *other != own }).collect()
+pub fn first_map<'a>(monitors: &'a [Monitor], local_monitor: &Monitor) -> Vec<&'a Monitor> {
+    monitors
+        .iter()
+        .filter(|other| if local_monitor.initial { other.initial } else { *other != local_monitor })
+        .collect()
 }
 
 /// The manifest of a static pod that is on the node.
