@@ -139,7 +139,7 @@ fn read(file: &Path) -> Result<Spec, String> {
 }
 
 fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {
-    let mut all = Vec::new();
+    let mut resolved = Vec::new();
     let mut used = BTreeSet::new();
     let mut seen = BTreeSet::new();
 
@@ -159,19 +159,19 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
 
         let spec_edits = used.insert(at).then_some(&specs[at].1.container_edits);
         for edits in spec_edits.into_iter().chain([&device.container_edits]) {
-            if let Some(what) = edits.unsupported() {
+            if let Some(feature) = edits.unsupported() {
                 return Err(format!(
-                    "CDI device {name} needs {what}, which this node does not support; only env, deviceNodes, bind mounts, hooks and additionalGids are supported"
+                    "CDI device {name} needs {feature}, which this node does not support; only env, deviceNodes, bind mounts, hooks and additionalGids are supported"
                 ));
             }
             for hook in &edits.hooks {
                 hook.check(&specs[at].1).map_err(|reason| format!("CDI device {name} has a hook, but {reason}"))?;
             }
-            all.push(edits.clone());
+            resolved.push(edits.clone());
         }
     }
 
-    Ok(all)
+    Ok(resolved)
 }
 
 impl Hook {

@@ -32,8 +32,8 @@ impl ClaimManager {
     /// `file` stores the prepared claims.
     pub fn open(file: PathBuf, mounts: Arc<VolumeManager>) -> Arc<ClaimManager> {
         let records = prepared::load(&file).unwrap_or_else(|error| {
-            let what = "delete the node's pods that have resourceClaims, and restart their drivers";
-            mounts.cluster.warn("LostResourceClaims", format!("reading {}: {error}; {what}", file.display()));
+            let advice = "delete the node's pods that have resourceClaims, and restart their drivers";
+            mounts.cluster.warn("LostResourceClaims", format!("reading {}: {error}; {advice}", file.display()));
             Vec::new()
         });
         Arc::new(ClaimManager {
@@ -52,8 +52,9 @@ impl ClaimManager {
 
     /// The CDI device names for a container that references a claim entry of its pod, and optionally one request in it.
     pub fn cdi_names(&self, pod: &str, entry: &str, request: &str) -> Vec<String> {
-        let all = self.records.borrow();
-        all.iter()
+        let records = self.records.borrow();
+        records
+            .iter()
             .filter(|record| record.pod == pod && record.entry == entry)
             .flat_map(|record| record.names(request))
             .cloned()
@@ -147,14 +148,15 @@ impl ClaimManager {
         let _turn = self.writing.lock().await;
         let file = self.file.clone();
         let is_removal = new.is_none();
-        let all: Vec<_> = self.records.borrow().iter().filter(|record| !record.is(old)).cloned().chain(new).collect();
-        let saved = tokio::task::spawn_blocking(move || (prepared::save(&file, &all), all)).await;
+        let records: Vec<_> =
+            self.records.borrow().iter().filter(|record| !record.is(old)).cloned().chain(new).collect();
+        let saved = tokio::task::spawn_blocking(move || (prepared::save(&file, &records), records)).await;
 
         match saved.map_err(|error| error.to_string())? {
             // A full disk must not block pod termination. A record that reappears is unprepared again.
             (Err(error), _) if !is_removal => Err(format!("writing {}: {error}", self.file.display())),
-            (_, all) => {
-                self.records.send_replace(all);
+            (_, records) => {
+                self.records.send_replace(records);
                 Ok(())
             }
         }

@@ -97,8 +97,8 @@ impl DeviceManager {
         let devices = self.clone();
         let mut offers = self.offers();
         tokio::spawn(async move {
-            let is_replaced = |all: &BTreeMap<String, AdvertisedDevices>| {
-                all.get(&resource).is_some_and(|offer| offer.generation != generation)
+            let is_replaced = |offers: &BTreeMap<String, AdvertisedDevices>| {
+                offers.get(&resource).is_some_and(|offer| offer.generation != generation)
             };
             let reason = tokio::select! {
                 reason = devices.follow(&resource, generation, &socket) => reason,
@@ -121,11 +121,13 @@ impl DeviceManager {
         };
 
         while let Ok(Some(list)) = lists.message().await {
-            let all: BTreeMap<_, _> = list.devices.into_iter().map(|Device { id, health }| (id, health)).collect();
+            let health_by_id: BTreeMap<_, _> =
+                list.devices.into_iter().map(|Device { id, health }| (id, health)).collect();
             self.change(resource, generation, |offer| {
-                offer.count = all.len();
+                offer.count = health_by_id.len();
                 offer.plugin = Some(plugin.clone());
-                offer.healthy = all.into_iter().filter(|(_, health)| health == "Healthy").map(|(id, _)| id).collect();
+                offer.healthy =
+                    health_by_id.into_iter().filter(|(_, health)| health == "Healthy").map(|(id, _)| id).collect();
             });
         }
         "its plugin disconnected".into()
@@ -226,8 +228,8 @@ impl DeviceManager {
 
 /// Removes all sockets in the directory, which signals plugins to register again.
 fn bind(dir: &Path) -> io::Result<UnixListener> {
-    let own = dir.join("kubelet.sock");
-    if std::os::unix::net::UnixStream::connect(&own).is_ok() {
+    let kubelet_socket = dir.join("kubelet.sock");
+    if std::os::unix::net::UnixStream::connect(&kubelet_socket).is_ok() {
         return Err(io::Error::other("another node or a kubelet is listening on this socket"));
     }
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
@@ -236,7 +238,7 @@ fn bind(dir: &Path) -> io::Result<UnixListener> {
             std::fs::remove_file(entry.path())?;
         }
     }
-    let listener = UnixListener::bind(&own)?;
-    std::fs::set_permissions(&own, PermissionsExt::from_mode(0o600))?;
+    let listener = UnixListener::bind(&kubelet_socket)?;
+    std::fs::set_permissions(&kubelet_socket, PermissionsExt::from_mode(0o600))?;
     Ok(listener)
 }

@@ -80,8 +80,8 @@ impl Ledger {
 impl Candidates {
     /// Picks up to `count` devices, honouring the plugin's preferences among the free ones.
     pub fn choose(self, count: usize, preferred: &BTreeSet<String>) -> Vec<String> {
-        let (first, then): (Vec<_>, Vec<_>) = self.free.into_iter().partition(|id| preferred.contains(id));
-        self.inherited.into_iter().chain(first).chain(then).take(count).collect()
+        let (first, others): (Vec<_>, Vec<_>) = self.free.into_iter().partition(|id| preferred.contains(id));
+        self.inherited.into_iter().chain(first).chain(others).take(count).collect()
     }
 }
 

@@ -23,13 +23,13 @@ pub struct Plugin {
 }
 
 async fn call_with_timeout<T>(
-    what: &str,
+    operation: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, String> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(format!("its plugin failed at {what}: {:.500}", status.message())),
-        Err(_) => Err(format!("its plugin did not respond to {what} within {CALL_TIMEOUT:?}")),
+        Ok(Err(status)) => Err(format!("its plugin failed at {operation}: {:.500}", status.message())),
+        Err(_) => Err(format!("its plugin did not respond to {operation} within {CALL_TIMEOUT:?}")),
     }
 }
 
@@ -54,13 +54,13 @@ impl Plugin {
         Ok((Plugin { client, options }, lists.into_inner()))
     }
 
-    pub async fn preferred(&mut self, of: &Candidates, count: usize) -> Result<BTreeSet<String>, String> {
-        if !self.options.get_preferred_allocation_available || of.inherited.len() >= count {
+    pub async fn preferred(&mut self, candidates: &Candidates, count: usize) -> Result<BTreeSet<String>, String> {
+        if !self.options.get_preferred_allocation_available || candidates.inherited.len() >= count {
             return Ok(BTreeSet::new());
         }
 
-        let available = [of.inherited.as_slice(), &of.free].concat();
-        let choice = Choice { available, must_include: of.inherited.clone(), size: count as i32 };
+        let available = [candidates.inherited.as_slice(), &candidates.free].concat();
+        let choice = Choice { available, must_include: candidates.inherited.clone(), size: count as i32 };
         let call = self.client.get_preferred_allocation(Choices { containers: vec![choice] });
         let response = call_with_timeout("GetPreferredAllocation", call).await?;
         Ok(response.containers.into_iter().flat_map(|container| container.ids).collect())

@@ -88,10 +88,10 @@ pub fn load(file: &Path) -> io::Result<Vec<PreparedClaim>> {
     }
 }
 
-pub fn save(file: &Path, all: &[PreparedClaim]) -> io::Result<()> {
+pub fn save(file: &Path, claims: &[PreparedClaim]) -> io::Result<()> {
     let fresh = file.with_extension("new");
     let mut out = File::create(&fresh)?;
-    out.write_all(&skiff_json::to_vec(all)?)?;
+    out.write_all(&skiff_json::to_vec(claims)?)?;
     out.sync_all()?;
     fs::rename(fresh, file)?;
     File::open(file.parent().unwrap_or(file))?.sync_all()
