@@ -83,15 +83,16 @@ pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
 
     cut.authorities.clear();
     cut.metadata.truncation = true;
-    let mut with = |count: usize| {
+    let mut encode_first = |count: usize| {
         cut.answers = message.answers[..count].to_vec();
         cut.to_vec().ok()
     };
     let counts: Vec<_> = (1..=message.answers.len().min(most / RECORD_BYTES_MIN)).collect();
     let is_complete = |bytes: &[u8], count: usize| usize::from(u16::from_be_bytes([bytes[6], bytes[7]])) == count;
-    let count = counts
-        .partition_point(|count| with(*count).is_some_and(|bytes| bytes.len() <= most && is_complete(&bytes, *count)));
-    with(count)
+    let count = counts.partition_point(|count| {
+        encode_first(*count).is_some_and(|bytes| bytes.len() <= most && is_complete(&bytes, *count))
+    });
+    encode_first(count)
 }
 
 /// Like [`encode`] for a UDP query. The query is parsed again only if the response is long.
@@ -124,8 +125,8 @@ pub(crate) fn reply_to(request: &Message) -> Message {
 /// Responds to a malformed query with FORMERR and its ID only (RFC 1035, 4.1.1).
 fn reject_malformed(question: &[u8]) -> Reply {
     match question {
-        [a, b, flags, ..] if flags & 0x80 == 0 => {
-            let id = u16::from_be_bytes([*a, *b]);
+        [id_high, id_low, flags, ..] if flags & 0x80 == 0 => {
+            let id = u16::from_be_bytes([*id_high, *id_low]);
             Reply::Answer(Box::new(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)))
         }
         _ => Reply::Ignore,

@@ -44,12 +44,15 @@ impl Cache {
     /// the TTL.
     pub fn get(&mut self, question: &Question, now: Instant) -> Option<(Message, bool)> {
         let entry = self.0.get_mut(question).filter(|entry| now < entry.at + entry.ttl)?;
-        let left = entry.at + entry.ttl - now;
+        let remaining = entry.at + entry.ttl - now;
         let mut answer = Message::from_vec(&entry.answer).ok()?;
         for record in answer.answers.iter_mut().chain(&mut answer.authorities).chain(&mut answer.additionals) {
-            record.ttl = record.ttl.min(left.as_secs() as u32);
+            record.ttl = record.ttl.min(remaining.as_secs() as u32);
         }
-        Some((answer, left * 5 <= entry.ttl && !std::mem::replace(&mut entry.is_prefetched, true)))
+
+        let should_prefetch = remaining * 5 <= entry.ttl && !entry.is_prefetched;
+        entry.is_prefetched |= should_prefetch;
+        Some((answer, should_prefetch))
     }
 
     pub fn put(&mut self, question: Question, answer: &Message, now: Instant) {

@@ -44,26 +44,26 @@ impl RecvBatch {
     }
 }
 
-fn address(of: &SockaddrStorage) -> Option<SocketAddr> {
-    of.as_sockaddr_in().map(|v4| (*v4).into()).or(of.as_sockaddr_in6().map(|v6| (*v6).into()))
+fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {
+    storage.as_sockaddr_in().map(|v4| (*v4).into()).or(storage.as_sockaddr_in6().map(|v6| (*v6).into()))
 }
 
 /// Sends each datagram. One that the kernel rejects is skipped: its client is gone or will retry.
-pub async fn send(socket: &UdpSocket, mut all: &[(Vec<u8>, SocketAddr)]) {
-    while !all.is_empty() {
-        let done = match socket.async_io(Interest::WRITABLE, || send_some(socket, all)).await {
+pub async fn send(socket: &UdpSocket, mut datagrams: &[(Vec<u8>, SocketAddr)]) {
+    while !datagrams.is_empty() {
+        let done = match socket.async_io(Interest::WRITABLE, || send_some(socket, datagrams)).await {
             Ok(sent) => sent,
             Err(error) if error.kind() == ErrorKind::Interrupted => 0,
             Err(_) => 1,
         };
-        all = &all[done..];
+        datagrams = &datagrams[done..];
     }
 }
 
 /// Returns how many datagrams were sent; an error refers to the first. Uses libc because nix reads uninitialized memory
 /// when it counts them.
-fn send_some(socket: &UdpSocket, all: &[(Vec<u8>, SocketAddr)]) -> io::Result<usize> {
-    let parts: Vec<_> = all.iter().map(|(bytes, to)| (IoSlice::new(bytes), SockaddrStorage::from(*to))).collect();
+fn send_some(socket: &UdpSocket, datagrams: &[(Vec<u8>, SocketAddr)]) -> io::Result<usize> {
+    let parts: Vec<_> = datagrams.iter().map(|(bytes, to)| (IoSlice::new(bytes), SockaddrStorage::from(*to))).collect();
     let header = |(bytes, to): &(IoSlice<'_>, SockaddrStorage)| {
         // SAFETY: `mmsghdr` holds only integers and pointers, for which zero is valid.
         let mut header: libc::mmsghdr = unsafe { std::mem::zeroed() };

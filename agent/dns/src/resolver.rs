@@ -130,14 +130,14 @@ impl Resolver {
                 Ok(answer)
                     if matches!(answer.metadata.response_code, ResponseCode::ServFail | ResponseCode::Refused) =>
                 {
-                    self.failed(at, None);
+                    self.record_failure(at, None);
                 }
                 Ok(answer) => {
-                    self.failures().retain(|of, failure| *of != at || failure.is_loop);
+                    self.failures().retain(|upstream, failure| *upstream != at || failure.is_loop);
                     self.cache.lock().put(question, &answer, Instant::now());
                     return Some(answer);
                 }
-                Err(error) => self.failed(at, Some(error.to_string())),
+                Err(error) => self.record_failure(at, Some(error.to_string())),
             }
         }
         None
@@ -156,19 +156,19 @@ impl Resolver {
     fn order(&self, name: &Name) -> Vec<usize> {
         let fit =
             |at: &usize| Some(&self.upstreams[*at].domain).filter(|domain| domain.zone_of(name)).map(Name::num_labels);
-        let all = 0..self.upstreams.len();
+        let indices = 0..self.upstreams.len();
         let failures = self.failures();
-        let longest = all.clone().filter_map(|at| fit(&at)).max().unwrap_or(0);
+        let longest = indices.clone().filter_map(|at| fit(&at)).max().unwrap_or(0);
         let is_eligible =
             |at: &usize| fit(at) == Some(longest) && failures.get(at).is_none_or(|failure| !failure.is_loop);
 
-        let mut order: Vec<_> = all.filter(is_eligible).collect();
+        let mut order: Vec<_> = indices.filter(is_eligible).collect();
         order.sort_by_key(|at| failures.get(at).is_some_and(|failure| failure.reason.is_some()));
         order
     }
 
     /// Records a failure and sends a loop probe. Probing only after a failure means that an idle node sends no queries.
-    fn failed(&self, at: usize, reason: Option<String>) {
+    fn record_failure(&self, at: usize, reason: Option<String>) {
         let Upstream { domain, address } = self.upstreams[at].clone();
         let Ok(probe_name) = domain.prepend_label(format!("loop-{:016x}", rand::random::<u64>())) else { return };
         let mut failures = self.failures();

@@ -109,11 +109,11 @@ impl Server {
     /// Forwards to these resolvers from now on, and empties the cache. Returns false, doing nothing, if they are the
     /// current ones.
     pub fn set_upstreams(&self, upstreams: &[Upstream]) -> bool {
-        let differ = self.resolver.borrow().upstreams() != upstreams;
-        if differ {
+        let has_changed = self.resolver.borrow().upstreams() != upstreams;
+        if has_changed {
             self.resolver.send_replace(Resolver::new(upstreams.to_vec()));
         }
-        differ
+        has_changed
     }
 
     /// Stops reading datagrams and accepting connections, and waits for the queries and connections in flight.
@@ -260,7 +260,7 @@ impl Shared {
     async fn finish(&self, reply: Reply, question: &[u8], from: IpAddr, tcp: bool) -> Option<Vec<u8>> {
         let most = (!tcp).then(|| answer::udp_bytes(question));
         let request = Message::from_vec(question).ok()?;
-        let signed = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+        let wants_dnssec = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
 
         let (mut reply, wanted) = match (reply, request.queries.first()?) {
             (Reply::Forward, query) => {
@@ -279,16 +279,18 @@ impl Shared {
             (Reply::Ignore, _) => return None,
         };
 
-        let Some(found) =
-            self.find(Question { signed, unchecked: request.metadata.checking_disabled, ..wanted }, from).await
+        let Some(found) = self
+            .find(Question { signed: wants_dnssec, unchecked: request.metadata.checking_disabled, ..wanted }, from)
+            .await
         else {
             return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
         };
 
         reply.metadata.response_code = found.metadata.response_code;
         // RFC 6840, 5.8. CNAMEs from the cluster zone are unsigned.
-        reply.metadata.authentic_data =
-            found.metadata.authentic_data && (signed || request.metadata.authentic_data) && reply.answers.is_empty();
+        reply.metadata.authentic_data = found.metadata.authentic_data
+            && (wants_dnssec || request.metadata.authentic_data)
+            && reply.answers.is_empty();
         reply.add_answers(found.answers).add_authorities(found.authorities).add_additionals(found.additionals);
         answer::encode(&reply, most)
     }

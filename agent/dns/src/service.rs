@@ -42,7 +42,7 @@ struct Slice {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ServiceNames {
     /// The service's own name, in lower case, without the final dot.
-    own: String,
+    service_name: String,
     alias: Option<Name>,
     /// Empty for a headless Service.
     cluster_ips: BTreeSet<IpAddr>,
@@ -51,9 +51,9 @@ pub struct ServiceNames {
 }
 
 impl ServiceNames {
-    /// Builds the records of the Service whose full name is `own`. Empty if the Service has no valid DNS data.
-    pub fn new(own: &str, service: &Service, slices: &[Arc<EndpointSlice>]) -> ServiceNames {
-        let mut names = ServiceNames { own: own.to_ascii_lowercase(), ..ServiceNames::default() };
+    /// Builds the records of the Service whose full name is `service_name`. Empty if the Service has no valid DNS data.
+    pub fn new(service_name: &str, service: &Service, slices: &[Arc<EndpointSlice>]) -> ServiceNames {
+        let mut names = ServiceNames { service_name: service_name.to_ascii_lowercase(), ..ServiceNames::default() };
         let Some(spec) = &service.spec else { return names };
         if spec.type_.as_deref() == Some("ExternalName") {
             names.alias = spec.external_name.as_deref().and_then(fqdn);
@@ -86,11 +86,16 @@ impl ServiceNames {
     }
 
     /// Cluster DNS itself, which has no Service.
-    pub fn for_cluster_dns(own: &str, ip: IpAddr) -> ServiceNames {
+    pub fn for_cluster_dns(service_name: &str, ip: IpAddr) -> ServiceNames {
         let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
             .map(|(name, protocol)| Port::new(Some(name), Some(protocol), DNS_PORT));
         let ports = ports.into_iter().flatten().collect();
-        ServiceNames { own: own.to_ascii_lowercase(), cluster_ips: [ip].into(), ports, ..ServiceNames::default() }
+        ServiceNames {
+            service_name: service_name.to_ascii_lowercase(),
+            cluster_ips: [ip].into(),
+            ports,
+            ..ServiceNames::default()
+        }
     }
 
     /// A headless Service without a ready endpoint has no name (Kubernetes DNS specification, 2.4.1).
@@ -104,7 +109,7 @@ impl ServiceNames {
         if let Some(target) = &self.alias {
             return beneath.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
         }
-        let wants = |wanted: RecordType| kind == wanted || kind == RecordType::ANY;
+        let is_requested = |wanted: RecordType| kind == wanted || kind == RecordType::ANY;
 
         if beneath.starts_with('_') {
             let is_it = |port: &Port| port.label.as_deref() == Some(beneath);
@@ -114,7 +119,7 @@ impl ServiceNames {
             let mut offered =
                 self.ports.iter().filter(|_| !self.is_headless()).chain(of_slices.filter(|_| self.is_headless()));
             let exists = offered.any(|port| is_it(port) || is_above(port));
-            return exists.then(|| if wants(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
+            return exists.then(|| if is_requested(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
         }
 
         let addresses: BTreeSet<IpAddr> = match beneath.is_empty() && !self.is_headless() {
@@ -122,18 +127,18 @@ impl ServiceNames {
             false => self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect(),
         };
         addresses.first()?;
-        let records = addresses.into_iter().map(RData::from).filter(|record| wants(record.record_type()));
-        let srv = if wants(RecordType::SRV) { self.srv(beneath, |_| true) } else { Vec::new() };
+        let records = addresses.into_iter().map(RData::from).filter(|record| is_requested(record.record_type()));
+        let srv = if is_requested(RecordType::SRV) { self.srv(beneath, |_| true) } else { Vec::new() };
         Some(records.take(RECORDS_MAX).chain(srv).collect())
     }
 
     /// The addresses of all SRV targets, by their names in lower case.
     pub fn targets(&self) -> BTreeMap<String, BTreeSet<IpAddr>> {
-        let mut all = BTreeMap::from([(format!("{}.", self.own), self.cluster_ips.clone())]);
+        let mut addresses = BTreeMap::from([(format!("{}.", self.service_name), self.cluster_ips.clone())]);
         for endpoint in self.slices.iter().filter(|_| self.is_headless()).flat_map(|slice| &slice.endpoints) {
-            all.entry(self.name_of(endpoint)).or_default().insert(endpoint.0);
+            addresses.entry(self.name_of(endpoint)).or_default().insert(endpoint.0);
         }
-        all
+        addresses
     }
 
     /// The addresses that have a name here.
@@ -145,7 +150,7 @@ impl ServiceNames {
     /// The reverse name of an address, and whether it is only the dashed address of a pod behind a cluster IP.
     pub fn reverse_name(&self, ip: IpAddr) -> Option<(Name, bool)> {
         if self.cluster_ips.contains(&ip) {
-            return Some((fqdn(&self.own)?, false));
+            return Some((fqdn(&self.service_name)?, false));
         }
         let endpoint = self.slices.iter().flat_map(|slice| &slice.endpoints).find(|(at, _)| *at == ip)?;
         Some((fqdn(&self.name_of(endpoint))?, endpoint.1.is_none() && !self.is_headless()))
@@ -156,7 +161,7 @@ impl ServiceNames {
     }
 
     fn name_of(&self, (ip, hostname): &(IpAddr, Option<Box<str>>)) -> String {
-        format!("{}.{}.", hostname.as_deref().map_or_else(|| dashed(*ip), str::to_owned), self.own)
+        format!("{}.{}.", hostname.as_deref().map_or_else(|| dashed_label(*ip), str::to_owned), self.service_name)
     }
 
     /// The SRV records for some ports of one endpoint, or with an empty `label` of the Service.
@@ -167,18 +172,18 @@ impl ServiceNames {
         };
 
         if label.is_empty() && !self.is_headless() {
-            let all = numbers(&self.ports).into_iter().map(|port| (self.own.clone(), port));
-            return all.take(RECORDS_MAX).filter_map(record).collect();
+            let targets = numbers(&self.ports).into_iter().map(|port| (self.service_name.clone(), port));
+            return targets.take(RECORDS_MAX).filter_map(record).collect();
         }
 
         let mut seen = BTreeSet::new();
         let mut records = Vec::new();
         for slice in &self.slices {
             let ports = numbers(&slice.ports);
-            let all =
+            let targets =
                 slice.named(label).flat_map(|endpoint| ports.iter().map(move |port| (self.name_of(endpoint), *port)));
             // A dual-stack pod is in two slices.
-            let new = all.take(RECORDS_MAX - records.len()).filter(|target| seen.insert(target.clone()));
+            let new = targets.take(RECORDS_MAX - records.len()).filter(|target| seen.insert(target.clone()));
             records.extend(new.filter_map(record));
         }
         records
@@ -205,7 +210,7 @@ pub fn undashed(label: &str) -> Option<IpAddr> {
 }
 
 /// Formats an address as a label with no leading or trailing dash.
-fn dashed(ip: IpAddr) -> String {
+fn dashed_label(ip: IpAddr) -> String {
     let label = ip.to_string().replace(['.', ':'], "-");
     let zero = |is_needed| if is_needed { "0" } else { "" };
     format!("{}{label}{}", zero(label.starts_with('-')), zero(label.ends_with('-')))

@@ -18,9 +18,9 @@ const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// The address of systemd-resolved's stub.
 const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), DNS_PORT);
 
-/// The resolvers of this machine, except `own` (the cluster DNS address). Empty when there are none.
-pub fn host_upstreams(own: Option<IpAddr>) -> Vec<SocketAddr> {
-    let read = |path| nameservers(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()), own);
+/// The resolvers of this machine, except `own_ip` (the cluster DNS address). Empty when there are none.
+pub fn host_upstreams(own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
+    let read = |path| nameservers(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()), own_ip);
     choose(read("/etc/resolv.conf"), || read(RESOLVED_CONF))
 }
 
@@ -36,13 +36,13 @@ fn choose(configured: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketA
 }
 
 /// The usable `nameserver` lines of a resolv.conf(5).
-fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
+fn nameservers(text: &str, own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     for line in text.lines() {
         let mut words = line.split(['#', ';']).next().unwrap_or_default().split_ascii_whitespace();
         let (Some("nameserver"), Some(address)) = (words.next(), words.next()) else { continue };
         let Some(address) = parse_address(address) else { continue };
-        if !address.ip().is_unspecified() && Some(address.ip()) != own && !found.contains(&address) {
+        if !address.ip().is_unspecified() && Some(address.ip()) != own_ip && !found.contains(&address) {
             found.push(address);
         }
     }
@@ -78,8 +78,8 @@ fn accept(question: &Message, received: &[u8]) -> Option<Message> {
 }
 
 async fn over_udp(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
-    let any: SocketAddr = if upstream.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).await?;
+    let unspecified: SocketAddr = if upstream.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
+    let socket = UdpSocket::bind(unspecified).await?;
     socket.connect(upstream).await?;
     socket.send(&question.to_vec().map_err(io::Error::other)?).await?;
     let mut buffer = vec![0; 4096];

@@ -91,8 +91,9 @@ impl Zone {
         self.networks.set(namespace, name, networks.map(String::as_str));
 
         let key = Arc::new((namespace.to_owned(), name.to_owned()));
-        let own = format!("{name}.{namespace}.svc.{}", self.domain);
-        let names = service.map(|service| ServiceNames::new(&own, service, slices)).filter(|names| !names.is_empty());
+        let service_name = format!("{name}.{namespace}.svc.{}", self.domain);
+        let names =
+            service.map(|service| ServiceNames::new(&service_name, service, slices)).filter(|names| !names.is_empty());
 
         let addresses = |names: Option<&ServiceNames>| -> BTreeSet<_> {
             names.into_iter().flat_map(ServiceNames::addresses).collect()
@@ -156,7 +157,7 @@ impl Zone {
             return self.expand_search(searched, kind);
         }
         let Some(records) = self.records(name, kind) else {
-            return self.strip_domain(name).map_or(Lookup::OutOfZone, |strip_domain| synthesized(strip_domain, kind));
+            return self.strip_domain(name).map_or(Lookup::OutOfZone, |strip_domain| synthesize(strip_domain, kind));
         };
         if let [RData::CNAME(CNAME(target))] = &*records
             && kind != RecordType::CNAME
@@ -278,12 +279,12 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     }
     let mut digits = name.strip_suffix(".ip6.arpa").filter(|digits| digits.len() == 63)?.rsplit('.');
     let bits = digits
-        .try_fold(0, |all: u128, digit| Some(all << 4 | u128::from(digit.parse::<char>().ok()?.to_digit(16)?)))?;
+        .try_fold(0, |bits: u128, digit| Some(bits << 4 | u128::from(digit.parse::<char>().ok()?.to_digit(16)?)))?;
     Some(IpAddr::V6(bits.into()))
 }
 
 /// Resolves `a-b-c-d.NAMESPACE.pod` to the address in its first label (specification, section 2.5).
-fn synthesized(strip_domain: &str, kind: RecordType) -> Lookup {
+fn synthesize(strip_domain: &str, kind: RecordType) -> Lookup {
     let Some(strip_domain) = strip_domain.strip_suffix(".pod") else { return Lookup::NoName };
     match strip_domain.split_once('.') {
         // `NAMESPACE.pod` is an empty non-terminal.
