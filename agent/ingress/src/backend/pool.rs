@@ -124,9 +124,9 @@ impl Drop for InFlightGuard {
 }
 
 /// Picks two untried endpoints, scanning from two offsets. Returns the same one twice if only one remains.
-fn pick_two(all: &[SocketAddr], tried: &[SocketAddr], begin: [usize; 2]) -> Option<[SocketAddr; 2]> {
+fn pick_two(endpoints: &[SocketAddr], tried: &[SocketAddr], begin: [usize; 2]) -> Option<[SocketAddr; 2]> {
     let from = |begin: usize, but: Option<SocketAddr>| {
-        let round = (0..all.len()).map(|n| all[(begin + n) % all.len()]);
+        let round = (0..endpoints.len()).map(|offset| endpoints[(begin + offset) % endpoints.len()]);
         round.into_iter().find(|at| !tried.contains(at) && Some(*at) != but)
     };
     let first = from(begin[0], None)?;
@@ -138,12 +138,12 @@ impl Pool {
     /// all were tried.
     pub fn next(
         &self,
-        all: &[SocketAddr],
+        endpoints: &[SocketAddr],
         tried: &[SocketAddr],
         tls: BackendConnector<'_>,
     ) -> Option<Arc<PodEndpoint>> {
-        let begin = [rand::random_range(0..all.len().max(1)), rand::random_range(0..all.len().max(1))];
-        let picked = pick_two(all, tried, begin)?;
+        let begin = [rand::random_range(0..endpoints.len().max(1)), rand::random_range(0..endpoints.len().max(1))];
+        let picked = pick_two(endpoints, tried, begin)?;
 
         let connector_id = tls.map_or(0, |tls| tls.id);
         let mut pods = self.pods.lock();
@@ -167,7 +167,9 @@ impl Pool {
         let wanted: HashSet<_> = wanted.collect();
         let connectors: HashSet<_> = connectors.chain([0]).collect();
         self.pods.lock().retain(|(at, connector), pod| {
-            pod.idle.iter().for_each(|idle| idle.prune());
+            for idle in pod.idle.iter() {
+                idle.prune();
+            }
             wanted.contains(at) && connectors.contains(connector)
         });
     }

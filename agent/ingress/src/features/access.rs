@@ -89,7 +89,9 @@ impl<'r> Check<'r> {
     }
 
     async fn basic(&self, basic: &BasicAuth) -> Result<(), LocalReply> {
-        let Some(passwords) = self.table.passwords(self.rule.namespace(), basic).filter(|all| !all.is_empty()) else {
+        let Some(passwords) =
+            self.table.passwords(self.rule.namespace(), basic).filter(|passwords| !passwords.is_empty())
+        else {
             let message = "the passwords of this route are unavailable; see the events of its Ingress";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         };
@@ -161,13 +163,13 @@ impl<'r> Check<'r> {
         let requested = self.request.target;
         let tls = self.annotated.auth_tls.as_ref();
         if let Some(target) = &self.annotated.auth_target {
-            return self.permitted(of_service(target, connector(tls)?, path)?, Some(target));
+            return self.retain_permitted(of_service(target, connector(tls)?, path)?, Some(target));
         }
 
         let is_own_host = |host: &&String| **host == requested.host && matches!(auth.url.port, 80 | 443);
         if let Some(host) = auth.url.host.as_ref().filter(|host| !is_own_host(host)) {
             let addresses = self.state.resolve(host, auth.url.port).await;
-            return self.permitted(
+            return self.retain_permitted(
                 AuthServer { addresses, protocol: BackendProtocol::Http1, tls: connector(tls)?, path },
                 None,
             );
@@ -199,7 +201,7 @@ impl<'r> Check<'r> {
     }
 
     /// Removes the addresses that the Ingress's namespace may not reach. Fails with the reason if that leaves none.
-    fn permitted(&self, mut server: AuthServer<'r>, service: Option<&Target>) -> Result<AuthServer<'r>, String> {
+    fn retain_permitted(&self, mut server: AuthServer<'r>, service: Option<&Target>) -> Result<AuthServer<'r>, String> {
         let Some(filter) = &self.table.auth_filter else {
             return service.map(|_| server).ok_or_else(|| "auth-url must name a Service".into());
         };

@@ -66,11 +66,11 @@ struct Client {
 
 impl IngressStates {
     pub fn get(&self, source: &str) -> Arc<IngressState> {
-        let mut all = self.0.lock();
-        all.get(source).cloned().unwrap_or_else(|| {
-            let sibling = all.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
+        let mut clients = self.0.lock();
+        clients.get(source).cloned().unwrap_or_else(|| {
+            let sibling = clients.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
             let turns = sibling.map(|(_, state)| state.turns.clone()).unwrap_or_default();
-            all.entry(source.into()).or_insert(Arc::new(IngressState { turns, ..IngressState::default() })).clone()
+            clients.entry(source.into()).or_insert(Arc::new(IngressState { turns, ..IngressState::default() })).clone()
         })
     }
 

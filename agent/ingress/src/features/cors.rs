@@ -34,7 +34,7 @@ impl CorsRequest {
     /// For an Ingress, every `OPTIONS` request is a preflight, and a wildcard stands for one label.
     pub fn for_ingress<B>(request: &Request<B>, cors: &Cors) -> CorsRequest {
         let requested = CorsRequest::from_request(request);
-        let any = HeaderValue::from_static("*");
+        let wildcard = HeaderValue::from_static("*");
         let is_listed = |origin: &str| {
             let labels = |text: &str| text.matches('.').count();
             let fits =
@@ -43,8 +43,9 @@ impl CorsRequest {
         };
 
         let origin = requested.origin.filter(|origin| origin.to_str().is_ok_and(is_listed));
-        let origin = origin.or_else(|| cors.allow_origins.iter().any(|allowed| allowed == "*").then(|| any.clone()));
-        let method = (request.method() == Method::OPTIONS).then(|| requested.method.unwrap_or(any));
+        let origin =
+            origin.or_else(|| cors.allow_origins.iter().any(|allowed| allowed == "*").then(|| wildcard.clone()));
+        let method = (request.method() == Method::OPTIONS).then(|| requested.method.unwrap_or(wildcard));
         CorsRequest { origin, method, headers: requested.headers, is_of_ingress: true }
     }
 
@@ -71,30 +72,30 @@ impl CorsRequest {
         let mut set = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
         set(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
         set(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
-        let any = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
-        set(ACCESS_CONTROL_EXPOSE_HEADERS, listed(&cors.expose_headers, any));
+        let wildcard = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
+        set(ACCESS_CONTROL_EXPOSE_HEADERS, list_header(&cors.expose_headers, wildcard));
 
         if self.method.is_some() || self.is_of_ingress {
-            set(ACCESS_CONTROL_ALLOW_METHODS, listed(&cors.allow_methods, self.method));
-            set(ACCESS_CONTROL_ALLOW_HEADERS, listed(&cors.allow_headers, self.headers));
+            set(ACCESS_CONTROL_ALLOW_METHODS, list_header(&cors.allow_methods, self.method));
+            set(ACCESS_CONTROL_ALLOW_HEADERS, list_header(&cors.allow_headers, self.headers));
             set(ACCESS_CONTROL_MAX_AGE, Some(cors.max_age.unwrap_or(Cors::MAX_AGE_SECONDS).into()));
         }
     }
 }
 
 fn list<'w>(values: impl Iterator<Item = &'w str>) -> Option<HeaderValue> {
-    HeaderValue::try_from(values.collect::<Vec<_>>().join(", ")).ok().filter(|all| !all.is_empty())
+    HeaderValue::try_from(values.collect::<Vec<_>>().join(", ")).ok().filter(|value| !value.is_empty())
 }
 
-/// Joins the values, or returns `any` if they include `*`.
-fn listed(values: &[String], any: Option<HeaderValue>) -> Option<HeaderValue> {
-    if values.iter().any(|word| word == "*") { any } else { list(values.iter().map(String::as_str)) }
+/// Joins the values, or returns `wildcard` if they include `*`.
+fn list_header(values: &[String], wildcard: Option<HeaderValue>) -> Option<HeaderValue> {
+    if values.iter().any(|word| word == "*") { wildcard } else { list(values.iter().map(String::as_str)) }
 }
 
 fn allows(allowed: &str, origin: &str) -> bool {
-    let both = Cors::origin(allowed).zip(Cors::origin(origin));
+    let origins = Cors::origin(allowed).zip(Cors::origin(origin));
     allowed == "*"
-        || both.is_some_and(|((scheme, hosts, port), (is_scheme, host, is_port))| {
+        || origins.is_some_and(|((scheme, hosts, port), (is_scheme, host, is_port))| {
             (scheme, port) == (is_scheme, is_port) && covers(&hosts, &host)
         })
 }

@@ -39,9 +39,9 @@ pub fn edit_headers(headers: &mut HeaderMap, edits: &HeaderEdits) {
 pub fn path(original: &PathAndQuery, prefix: &str, new: Option<&NewPath>) -> String {
     let (first, rest) = match new {
         None => ("", original.path()),
-        Some(NewPath::ReplaceFullPath { with }) => (with.as_str(), ""),
-        Some(NewPath::ReplacePrefixMatch { with }) => {
-            (with.trim_end_matches('/'), original.path().strip_prefix(prefix).unwrap_or_default())
+        Some(NewPath::ReplaceFullPath { with: replacement }) => (replacement.as_str(), ""),
+        Some(NewPath::ReplacePrefixMatch { with: replacement }) => {
+            (replacement.trim_end_matches('/'), original.path().strip_prefix(prefix).unwrap_or_default())
         }
     };
     let root = if first.is_empty() && rest.is_empty() { "/" } else { "" };

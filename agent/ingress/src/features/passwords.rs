@@ -48,7 +48,9 @@ impl Passwords {
             for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 let (user, rest) = if is_map { (key.as_str(), line) } else { line.split_once(':').unwrap_or_default() };
                 match rest.split(':').next().filter(|hash| is_supported(hash)) {
-                    Some(hash) => drop(hashes.entry(user.to_owned()).or_insert_with(|| hash.to_owned())),
+                    Some(hash) => {
+                        hashes.entry(user.to_owned()).or_insert_with(|| hash.to_owned());
+                    }
                     None => has_problem = true,
                 }
             }
@@ -62,7 +64,8 @@ impl Passwords {
 
     /// The stored hash and the offered password, if an `Authorization` header names a known user.
     pub fn attempt(&self, authorization: &[u8]) -> Option<(&str, Vec<u8>)> {
-        let (_, encoded) = authorization.split_at_checked(6).filter(|(s, _)| s.eq_ignore_ascii_case(b"basic "))?;
+        let (_, encoded) =
+            authorization.split_at_checked(6).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"basic "))?;
         let mut user = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
         let password = user.split_off(user.iter().position(|byte| *byte == b':')? + 1);
         user.pop();
@@ -77,25 +80,27 @@ fn is_supported(hash: &str) -> bool {
         ["", "apr1" | "1", _, _] => true,
         ["", "2a" | "2b" | "2y", cost, _] => is_at_most(cost, BCRYPT_COST_MAX),
         ["", "5" | "6", salt, _] => !salt.starts_with("rounds="),
-        ["", "5" | "6", rounds, _, _] => rounds.strip_prefix("rounds=").is_some_and(|n| is_at_most(n, ROUNDS_MAX)),
+        ["", "5" | "6", rounds, _, _] => {
+            rounds.strip_prefix("rounds=").is_some_and(|count| is_at_most(count, ROUNDS_MAX))
+        }
         _ => ["{SHA}", "{SSHA}", "{PLAIN}"].iter().any(|scheme| hash.starts_with(scheme)),
     }
 }
 
 /// Checks a password against a hash of [`Passwords`]. This is slow by design.
 pub fn verify(hash: &str, password: &[u8]) -> bool {
-    let same = |a: &[u8], b: &[u8]| bool::from(a.ct_eq(b));
-    if let Some(plain) = hash.strip_prefix("{PLAIN}") {
+    let is_equal = |left: &[u8], right: &[u8]| bool::from(left.ct_eq(right));
+    if let Some(cleartext) = hash.strip_prefix("{PLAIN}") {
         // Digests have one length, so the comparison does not reveal the password's.
-        return same(digest(&SHA256, plain.as_bytes()).as_ref(), digest(&SHA256, password).as_ref());
+        return is_equal(digest(&SHA256, cleartext.as_bytes()).as_ref(), digest(&SHA256, password).as_ref());
     }
     if let Some(encoded) = hash.strip_prefix("{SHA}").or_else(|| hash.strip_prefix("{SSHA}")) {
         let stored = BASE64_STANDARD.decode(encoded).unwrap_or_default();
         let Some((sum, salt)) = stored.split_at_checked(20) else { return false };
-        return same(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), sum);
+        return is_equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), sum);
     }
     match hash.split('$').collect::<Vec<_>>()[..] {
-        ["", id @ ("apr1" | "1"), salt, sum] => same(&md5_crypt(id, salt.as_bytes(), password), sum.as_bytes()),
+        ["", id @ ("apr1" | "1"), salt, sum] => is_equal(&md5_crypt(id, salt.as_bytes(), password), sum.as_bytes()),
         ["", "5" | "6", ..] => ShaCrypt::default().verify_password(password, hash).is_ok(),
         _ => bcrypt::verify(password, hash).unwrap_or(false),
     }
@@ -106,11 +111,12 @@ fn md5_crypt(id: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let mut first = [password, b"$", id.as_bytes(), b"$", salt].concat();
     first.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
-    let lengths = std::iter::successors(Some(password.len()), |length| Some(length / 2)).take_while(|n| *n > 0);
+    let lengths =
+        std::iter::successors(Some(password.len()), |length| Some(length / 2)).take_while(|length| *length > 0);
     first.extend(lengths.map(|length| if length % 2 == 1 { 0 } else { password[0] }));
     let sum = (0..1000).fold(Md5::digest(first), |sum, round| {
         let (head, tail) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
-        let unless_multiple = |of: i32, part| if round % of == 0 { &[][..] } else { part };
+        let unless_multiple = |divisor: i32, part| if round % divisor == 0 { &[][..] } else { part };
         Md5::digest([head, unless_multiple(3, salt), unless_multiple(7, password), tail].concat())
     });
     let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];

@@ -67,8 +67,8 @@ impl TeeSender {
     /// Copies the data, because a small shared slice would retain its entire read buffer.
     fn hold(&self, data: &[u8]) -> Option<Bytes> {
         let cost = u32::try_from(data.len() + FRAME_OVERHEAD_BYTES).ok()?;
-        let [own, shared] = self.budget.clone().map(|budget| budget.try_acquire_many_owned(cost).ok());
-        Some(Bytes::from_owner(BudgetedBytes { _permits: [own?, shared?], bytes: data.into() }))
+        let [own_permit, shared] = self.budget.clone().map(|budget| budget.try_acquire_many_owned(cost).ok());
+        Some(Bytes::from_owner(BudgetedBytes { _permits: [own_permit?, shared?], bytes: data.into() }))
     }
 }
 

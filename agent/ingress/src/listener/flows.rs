@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// The UDP flows of all ports on a node.
 pub struct Flows {
-    all: Mutex<HashMap<(u16, UdpEndpoints), Flow>>,
+    by_endpoints: Mutex<HashMap<(u16, UdpEndpoints), Flow>>,
     flows_max: usize,
     started: Instant,
 }
@@ -78,7 +78,7 @@ struct PortGuard<'f>(&'f Flows, u16);
 
 impl Drop for PortGuard<'_> {
     fn drop(&mut self) {
-        self.0.all().retain(|(port, _), _| *port != self.1);
+        self.0.lock().retain(|(port, _), _| *port != self.1);
     }
 }
 
@@ -100,11 +100,11 @@ impl Flow {
 
 impl Flows {
     pub fn new(flows_max: usize) -> Flows {
-        Flows { all: Mutex::default(), flows_max, started: Instant::now() }
+        Flows { by_endpoints: Mutex::default(), flows_max, started: Instant::now() }
     }
 
-    fn all(&self) -> MutexGuard<'_, HashMap<(u16, UdpEndpoints), Flow>> {
-        self.all.lock()
+    fn lock(&self) -> MutexGuard<'_, HashMap<(u16, UdpEndpoints), Flow>> {
+        self.by_endpoints.lock()
     }
 
     /// Serves a port until this is dropped or has drained.
@@ -132,7 +132,7 @@ impl Flows {
             match received {
                 Some(Ok((length, ends))) => self.forward(&buffer[..length], (&port, entry, ends), &table),
                 Some(Err(error)) => tracing::debug!(%error, port = entry.port, "failed to read datagram"),
-                None => self.all().retain(|(port, ends), flow| {
+                None => self.lock().retain(|(port, ends), flow| {
                     *port != entry.port || flow.link.idle_ms() < IDLE_MS_MAX && flow.is_valid(&table, entry, *ends)
                 }),
             }
@@ -142,27 +142,27 @@ impl Flows {
     fn forward(&self, datagram: &[u8], from: (&Arc<UdpPort>, ListenPort, UdpEndpoints), table: &Arc<Table>) {
         let (_, entry, ends) = from;
         let key = (entry.port, ends);
-        let mut all = self.all();
-        if !all.get_mut(&key).is_some_and(|flow| flow.is_valid(table, entry, ends)) {
-            all.remove(&key);
+        let mut flows = self.lock();
+        if !flows.get_mut(&key).is_some_and(|flow| flow.is_valid(table, entry, ends)) {
+            flows.remove(&key);
             let Some(flow) = self.open_flow(from, table) else { return };
-            if all.len() >= self.flows_max {
+            if flows.len() >= self.flows_max {
                 let is_own = |other: &UdpEndpoints| source_of(other.client.ip()) == source_of(ends.client.ip());
-                let has_its_share = all.keys().filter(|(_, other)| is_own(other)).count() * 4 >= self.flows_max;
+                let has_its_share = flows.keys().filter(|(_, other)| is_own(other)).count() * 4 >= self.flows_max;
 
-                let evictable = all.iter().filter(|((_, other), _)| !has_its_share || is_own(other));
+                let evictable = flows.iter().filter(|((_, other), _)| !has_its_share || is_own(other));
                 let stalest = evictable.min_by_key(|(_, flow)| flow.link.last_active_us.load(Ordering::Relaxed));
                 let stalest = stalest.map_or(key, |(key, _)| *key);
-                all.remove(&stalest);
+                flows.remove(&stalest);
             }
-            all.insert(key, flow);
+            flows.insert(key, flow);
         }
-        let Some(Flow { link, .. }) = all.get(&key) else { return };
+        let Some(Flow { link, .. }) = flows.get(&key) else { return };
         link.touch();
         // Bypasses the runtime, which has not yet seen a new socket become writable.
         if send(link.socket.as_raw_fd(), datagram, MsgFlags::empty()) == Err(Errno::ECONNREFUSED) {
             // The pod is not listening. The client's next datagram picks a pod again.
-            all.remove(&key);
+            flows.remove(&key);
         }
     }
 
@@ -184,8 +184,8 @@ impl Flows {
 }
 
 fn connect(pod: SocketAddr) -> std::io::Result<UdpSocket> {
-    let any: IpAddr = if pod.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = std::net::UdpSocket::bind((any, 0))?;
+    let unspecified: IpAddr = if pod.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = std::net::UdpSocket::bind((unspecified, 0))?;
     socket.connect(pod)?;
     socket.set_nonblocking(true)?;
     UdpSocket::from_std(socket)

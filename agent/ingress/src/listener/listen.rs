@@ -187,14 +187,15 @@ async fn run_listeners(
 ) -> TaskResult {
     let mut table = shared_state.proxy.table.clone();
     let mut draining = shared_state.proxy.draining.subscribe();
-    let own = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
-    let own: Vec<_> =
-        own.filter_map(|(port, transport)| Some(ListenPort { port: port?, transport, has_ingresses: true })).collect();
+    let default_ports = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
+    let default_ports: Vec<_> = default_ports
+        .filter_map(|(port, transport)| Some(ListenPort { port: port?, transport, has_ingresses: true }))
+        .collect();
 
     let mut open = OpenPorts::new();
     while !*draining.borrow() {
         let newest = table.borrow_and_update().clone();
-        let now = reconcile_ports(&shared_state, &own, &newest, &mut open).await;
+        let now = reconcile_ports(&shared_state, &default_ports, &newest, &mut open).await;
         let should_retry = !now.errors.is_empty() || !now.gateway_errors.is_empty();
         status_tx.send_if_modified(|before| {
             let is_changed = *before != now;
@@ -217,18 +218,18 @@ async fn run_listeners(
     Ok(())
 }
 
-/// Opens and closes ports to match the table. `own` lists the Ingress ports.
+/// Opens and closes ports to match the table. `default_ports` lists the Ingress ports.
 async fn reconcile_ports(
     shared_state: &Arc<Shared>,
-    own: &[ListenPort],
+    default_ports: &[ListenPort],
     table: &Table,
     open: &mut OpenPorts,
 ) -> ListenerStatus {
     let mut now = ListenerStatus::default();
-    let of_ingresses = if table.routes.has_ingresses() { own } else { &[] };
+    let of_ingresses = if table.routes.has_ingresses() { default_ports } else { &[] };
     let mut of_gateways = Vec::new();
     for (port, transport) in table.routes.ports() {
-        match own.iter().find(|entry| entry.transport.socket(entry.port) == transport.socket(port)) {
+        match default_ports.iter().find(|entry| entry.transport.socket(entry.port) == transport.socket(port)) {
             Some(entry) if entry.transport != transport => {
                 now.gateway_errors.push(format!("port {port} is reserved for Ingresses with a different protocol"));
             }

@@ -69,7 +69,9 @@ impl Drop for NamespaceCharge {
         counts.total -= 1;
         match counts.by_namespace.get_mut(&self.namespace) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.by_namespace.remove(&self.namespace)),
+            _ => {
+                counts.by_namespace.remove(&self.namespace);
+            }
         }
     }
 }

@@ -86,7 +86,7 @@ fn bound_to(socket: &OwnedFd) -> Option<SocketAddr> {
 
 fn bind(port: u16) -> io::Result<TcpListener> {
     // One socket for both families, where the kernel has IPv6.
-    let (socket, any) = match TcpSocket::new_v6() {
+    let (socket, unspecified) = match TcpSocket::new_v6() {
         Ok(socket) => {
             setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
             (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
@@ -94,7 +94,7 @@ fn bind(port: u16) -> io::Result<TcpListener> {
         Err(_) => (TcpSocket::new_v4()?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
     };
     socket.set_reuseaddr(true)?;
-    socket.bind(any)?;
+    socket.bind(unspecified)?;
     socket.listen(1024)
 }
 

@@ -37,7 +37,7 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
     let open =
         |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
     // One socket for both families, where the kernel has IPv6.
-    let (fd, any) = match open(AddressFamily::Inet6) {
+    let (fd, unspecified) = match open(AddressFamily::Inet6) {
         Ok(fd) => {
             setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
             setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true)?;
@@ -49,7 +49,7 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
             (fd, IpAddr::from(Ipv4Addr::UNSPECIFIED))
         }
     };
-    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(unspecified, port)))?;
     Ok(fd)
 }
 
@@ -100,8 +100,12 @@ impl UdpPort {
                 send(ControlMessage::Ipv6PacketInfo(&from))
             }
             IpAddr::V4(ip) => {
-                let own = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
-                send(ControlMessage::Ipv4PacketInfo(&in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: own, ipi_addr: own }))
+                let local_address = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
+                send(ControlMessage::Ipv4PacketInfo(&in_pktinfo {
+                    ipi_ifindex: 0,
+                    ipi_spec_dst: local_address,
+                    ipi_addr: local_address,
+                }))
             }
         }
     }

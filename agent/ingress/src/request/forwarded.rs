@@ -22,8 +22,9 @@ pub fn is_trusted(proxies: &[Cidr], address: IpAddr) -> bool {
 impl Forwarded {
     pub fn read(headers: &HeaderMap, proxies: &[Cidr]) -> Forwarded {
         let items = |name: &'static str| {
-            let all = headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-            all.map(|item| str::from_utf8(item).unwrap_or_default().trim())
+            let entries =
+                headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+            entries.map(|item| str::from_utf8(item).unwrap_or_default().trim())
         };
 
         // Each proxy appends its peer, so everything before the last untrusted address may be forged.

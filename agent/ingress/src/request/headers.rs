@@ -139,17 +139,17 @@ pub fn is_hop_by_hop(name: &[u8]) -> bool {
     )
 }
 
-/// Removes hop-by-hop headers, those listed in `Connection`, and those matching `more`.
-fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
-    if !headers.keys().any(|name| is_hop_by_hop(name.as_str().as_bytes()) || more(name)) {
+/// Removes hop-by-hop headers, those listed in `Connection`, and those matching `should_strip`.
+fn strip(headers: &mut HeaderMap, should_strip: impl Fn(&HeaderName) -> bool) {
+    if !headers.keys().any(|name| is_hop_by_hop(name.as_str().as_bytes()) || should_strip(name)) {
         return;
     }
 
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let named = values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
-    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || more(name)).cloned();
-    let all: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
-    for name in all {
+    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || should_strip(name)).cloned();
+    let names: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
+    for name in names {
         headers.remove(name);
     }
 }

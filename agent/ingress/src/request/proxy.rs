@@ -211,13 +211,13 @@ impl Proxy {
         let rule = site.find(&requested.host, request).ok()??;
         let decision = self.admit(table, site, rule, (origin, requested)).ok()?;
         let share = decision.share?;
-        let none = Filters::default();
+        let no_filters = Filters::default();
         let service = share.target.as_ref()?;
         let terms = &rule.action.terms;
         let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
         let is_plain = rule.annotated.is_none()
             && rule.action.shares.len() == 1
-            && decision.filters().all(|filters| *filters == none)
+            && decision.filters().all(|filters| *filters == no_filters)
             && terms.whole_timeout.is_none()
             && to.app_protocol == BackendProtocol::Http1;
         is_plain.then_some(PlainRoute { service, to, terms })
@@ -356,7 +356,7 @@ impl Proxy {
         if let Some(protocol) = protocol {
             headers::set_upgrade(&mut parts.headers, protocol);
         }
-        parts.uri = rewritten(decision, requested, &mut parts.headers)?;
+        parts.uri = rewrite_request(decision, requested, &mut parts.headers)?;
         if let Some(changes) = decision.changes {
             changes.edit_request(&mut parts);
         }
@@ -508,14 +508,16 @@ async fn buffer(body: &mut Upload, progress: &Progress, terms: &ProxyOptions) ->
 }
 
 /// Applies the request filters to the headers, and returns the rewritten path.
-fn rewritten(
+fn rewrite_request(
     decision: &RouteDecision<'_>,
     requested: &RequestTarget,
     headers: &mut http::HeaderMap,
 ) -> Result<Uri, LocalReply> {
     let mut path = requested.path.clone();
     for Filters { request, rewrite, .. } in decision.filters() {
-        request.iter().for_each(|edits| filters::edit_headers(headers, edits));
+        if let Some(edits) = request {
+            filters::edit_headers(headers, edits);
+        }
         let Some(rewrite) = rewrite else { continue };
         if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
             headers.insert(HOST, host);

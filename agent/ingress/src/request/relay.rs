@@ -202,10 +202,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(())
     }
 
-    async fn write(&mut self, output: &mut Vec<u8>, more: &[u8]) -> io::Result<()> {
-        match more {
+    async fn write(&mut self, output: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
+        match payload {
             [] => self.stream.write_all(output).await?,
-            _ => self.stream.write_all_buf(&mut output.as_slice().chain(more)).await?,
+            _ => self.stream.write_all_buf(&mut output.as_slice().chain(payload)).await?,
         }
         output.clear();
         self.stream.flush().await

@@ -26,10 +26,10 @@ pub async fn run(
     drop(early);
 
     let activity = Activity::new();
-    let both = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
+    let copies = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
     tokio::select! {
         // On an error, the other side sees its own connection close.
-        _ = both => {}
+        _ = copies => {}
         () = activity.idle(idle_timeout) => {}
     }
 }

@@ -102,17 +102,17 @@ impl Upload {
 
     /// Reads the body until it ends or exceeds [`BUFFERED_BYTES_MAX`]. One that ends loses its trailers.
     pub async fn buffer(&mut self) -> Result<(), BodyFault> {
-        let mut all = Vec::new();
-        while all.len() as u64 <= BUFFERED_BYTES_MAX {
+        let mut buffer = Vec::new();
+        while buffer.len() as u64 <= BUFFERED_BYTES_MAX {
             let Some(frame) = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)).await else {
                 self.source = Source::None;
                 break;
             };
             let frame = frame.map_err(|_| self.progress.fault().unwrap_or(BodyFault::Broken))?;
-            all.extend_from_slice(&frame.into_data().unwrap_or_default());
+            buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
 
-        self.buffered = all.into();
+        self.buffered = buffer.into();
         Ok(())
     }
 

@@ -94,7 +94,8 @@ impl Annotated {
         let is_chosen = |at: &usize| {
             let canary = &self.canaries[at - 1];
             let by_weight = || rand::random_range(0..canary.weight_total) < canary.weight;
-            !endpoints(*at).is_empty() && requested(canary, headers, by_pattern == Some(*at)).unwrap_or_else(by_weight)
+            !endpoints(*at).is_empty()
+                && is_canary_requested(canary, headers, by_pattern == Some(*at)).unwrap_or_else(by_weight)
         };
 
         let count = self.canaries.len();
@@ -103,12 +104,12 @@ impl Annotated {
 }
 
 pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
-    let mut all = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    all.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    let mut cookies = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    cookies.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// Whether a request selects or rejects a canary by a header, or else by a cookie.
-fn requested(canary: &Canary, headers: &HeaderMap, has_pattern: bool) -> Option<bool> {
+fn is_canary_requested(canary: &Canary, headers: &HeaderMap, has_pattern: bool) -> Option<bool> {
     let word = |value: &[u8]| [&b"never"[..], b"always"].iter().position(|word| *word == value).map(|at| at == 1);
     let header = canary.header.as_ref().and_then(|name| headers.get(name)).map(HeaderValue::as_bytes);
     let by_header = header.and_then(|value| match (&canary.header_value, &canary.header_pattern) {
@@ -152,7 +153,7 @@ pub fn session_pod(affinity: &Affinity, headers: &HeaderMap, pods: &[SocketAddr]
 
 /// The whole segments that a rule's path begins with, before any regular expression.
 fn cookie_path(path: &str) -> &str {
-    let (literal, rest) = path.split_at(path.find(|c| "([{.*+?|$\\".contains(c)).unwrap_or(path.len()));
+    let (literal, rest) = path.split_at(path.find(|character| "([{.*+?|$\\".contains(character)).unwrap_or(path.len()));
     let is_whole = rest.is_empty() || rest.starts_with("(/");
     if is_whole { literal.trim_end_matches('/') } else { literal.rsplit_once('/').unwrap_or_default().0 }
 }

@@ -34,7 +34,8 @@ impl DeniedPath {
 
     /// Every path that a regular expression could match.
     pub fn of_regex(path: &str) -> DeniedPath {
-        let (literal, rest) = path.split_at(path.find(|c| c == '.' || PATTERN.contains(&c)).unwrap_or(path.len()));
+        let (literal, rest) = path
+            .split_at(path.find(|character| character == '.' || PATTERN.contains(&character)).unwrap_or(path.len()));
         let mut literal = literal.chars();
         // These make the character before them optional.
         if rest.starts_with(['*', '?', '{']) {
@@ -48,7 +49,7 @@ impl DeniedPath {
     pub fn literal(&self) -> &str {
         match self {
             DeniedPath::All => "",
-            DeniedPath::Exact(own) | DeniedPath::Below(own) | DeniedPath::Beginning(own) => own,
+            DeniedPath::Exact(literal) | DeniedPath::Below(literal) | DeniedPath::Beginning(literal) => literal,
         }
     }
 

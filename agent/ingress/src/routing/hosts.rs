@@ -41,8 +41,8 @@ pub fn with_tls(ingress: &Ingress) -> BTreeMap<String, Option<&str>> {
     for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         let hosts = tls.hosts.as_deref().unwrap_or_default();
         // An entry without hosts applies to all of them.
-        let any = hosts.is_empty().then(String::new);
-        for host in hosts.iter().map(|host| key(host).to_ascii_lowercase()).chain(any) {
+        let any_host = hosts.is_empty().then(String::new);
+        for host in hosts.iter().map(|host| key(host).to_ascii_lowercase()).chain(any_host) {
             secrets.entry(host).or_insert(tls.secret_name.as_deref());
         }
     }

@@ -52,30 +52,32 @@ type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Setti
 
 /// Restores the backends that servers hide from older agents. Hosts are never taken from the annotation, because an
 /// older server passes on whatever a user wrote there.
-fn restored(ingress: &Ingress) -> Cow<'_, Ingress> {
-    let full = ingress.metadata.annotations.as_ref().and_then(|all| all.get(FULL_SPEC));
+fn restore_full_spec(ingress: &Ingress) -> Cow<'_, Ingress> {
+    let full = ingress.metadata.annotations.as_ref().and_then(|annotations| annotations.get(FULL_SPEC));
     let Some(full) = full.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {
         return Cow::Borrowed(ingress);
     };
     let mut ingress = ingress.clone();
     if let Some(spec) = &mut ingress.spec {
         spec.default_backend = full.default_backend;
-        spec.rules.iter_mut().flatten().zip(full.rules.into_iter().flatten()).for_each(|(to, of)| to.http = of.http);
+        for (to, full_rule) in spec.rules.iter_mut().flatten().zip(full.rules.into_iter().flatten()) {
+            to.http = full_rule.http;
+        }
     }
     Cow::Owned(ingress)
 }
 
 fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
-    let mut all = Canaries::new();
+    let mut canaries = Canaries::new();
     for source in sources.iter().filter(|source| source.settings.canary.is_some()) {
         for (host, paths) in &source.paths {
             let backends = paths.iter().map(|path| (Some(text(path)), &path.backend));
             for (path, backend) in backends.chain(source.default_backend().map(|backend| (None, backend))) {
-                all.entry((source.namespace, host, path)).or_default().push((&source.settings, backend));
+                canaries.entry((source.namespace, host, path)).or_default().push((&source.settings, backend));
             }
         }
     }
-    all
+    canaries
 }
 
 fn text(path: &HTTPIngressPath) -> &str {
@@ -84,7 +86,8 @@ fn text(path: &HTTPIngressPath) -> &str {
 
 /// Merges the Ingresses into sites, by host key.
 pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<String, Site> {
-    let ingresses: Vec<_> = ingresses.into_iter().filter(|ingress| ingress.spec.is_some()).map(restored).collect();
+    let ingresses: Vec<_> =
+        ingresses.into_iter().filter(|ingress| ingress.spec.is_some()).map(restore_full_spec).collect();
     let sources: Vec<_> = ingresses.iter().map(|ingress| Source::new(ingress)).collect();
     let canaries = canaries(&sources);
 
@@ -115,7 +118,8 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
             // This is no claim, so it yields to any Gateway that names the host.
             let mut paths = HostRules::new(i64::MAX - 1);
             Arc::make_mut(&mut paths).add(source.redirect(Match::default(), (308, to)));
-            let (has_tls, secrets) = hosts.get(*host).map(|of| (of.has_tls, of.secrets.clone())).unwrap_or_default();
+            let (has_tls, secrets) =
+                hosts.get(*host).map(|entry| (entry.has_tls, entry.secrets.clone())).unwrap_or_default();
             hosts.insert(twin, Host { tenant: source.namespace, has_tls, secrets, paths });
         }
     }

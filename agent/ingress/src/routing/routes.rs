@@ -38,19 +38,30 @@ pub struct Routes {
 
 impl Routes {
     /// Merges Ingresses and Gateway parts. Routes created in the same second stay in input order.
-    pub fn new<'a>(all: impl IntoIterator<Item = &'a Ingress>, parts: impl IntoIterator<Item = &'a Part>) -> Routes {
-        let mut merged = Routes { ingresses: ingresses::sites(all), ..Routes::default() };
+    pub fn new<'a>(
+        ingresses: impl IntoIterator<Item = &'a Ingress>,
+        parts: impl IntoIterator<Item = &'a Part>,
+    ) -> Routes {
+        let mut merged = Routes { ingresses: ingresses::sites(ingresses), ..Routes::default() };
         let mut routes = Vec::new();
         for part in parts {
             match part {
-                Part::Listeners(listeners) => listeners.iter().for_each(|listener| merged.listen(listener)),
+                Part::Listeners(listeners) => {
+                    for listener in listeners {
+                        merged.listen(listener);
+                    }
+                }
                 Part::Route(route) => routes.push(route),
                 Part::Challenges(authorizations) => merged.challenges.clone_from(authorizations),
-                Part::Authority { name, pem } => drop(merged.authorities.insert(name.clone(), pem.as_str().into())),
+                Part::Authority { name, pem } => {
+                    merged.authorities.insert(name.clone(), pem.as_str().into());
+                }
             }
         }
         routes.sort_by_key(|route| route.since);
-        routes.into_iter().for_each(|route| merged.attach(route));
+        for route in routes {
+            merged.attach(route);
+        }
         let matches_headers = merged.sites().flat_map(Site::rules).any(RouteRule::matches_headers);
         Routes { matches_headers, ..merged }
     }
@@ -80,7 +91,9 @@ impl Routes {
                 let paths =
                     Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| HostRules::new(since)));
                 paths.since = paths.since.min(since);
-                choices.iter().for_each(|choice| paths.add(choice.clone()));
+                for choice in &choices {
+                    paths.add(choice.clone());
+                }
             }
         }
     }

@@ -143,16 +143,16 @@ impl RouteRule {
     }
 
     pub fn matches_headers(&self) -> bool {
-        self.when.headers.len() + self.count(|of| matches!(of, Subject::Header(_))) > 0
+        self.when.headers.len() + self.count(|subject| matches!(subject, Subject::Header(_))) > 0
     }
 
     fn rank(&self) -> (bool, bool, usize, usize) {
         let Match { last, method, headers, query, .. } = &self.when;
         (
-            self.count(|of| *of == Subject::Service) > 0,
-            last.is_some() || method.is_some() || self.count(|of| *of == Subject::Method) > 0,
-            headers.len() + self.count(|of| matches!(of, Subject::Header(_))),
-            query.len() + self.count(|of| matches!(of, Subject::Query(_))),
+            self.count(|subject| *subject == Subject::Service) > 0,
+            last.is_some() || method.is_some() || self.count(|subject| *subject == Subject::Method) > 0,
+            headers.len() + self.count(|subject| matches!(subject, Subject::Header(_))),
+            query.len() + self.count(|subject| matches!(subject, Subject::Query(_))),
         )
     }
 
@@ -201,8 +201,8 @@ impl RouteRule {
 
 /// The first query parameter with this name, decoded.
 fn parameter<'r, B>(request: &'r Request<B>, name: &str) -> Option<Cow<'r, [u8]>> {
-    let mut all = request.uri().query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    all.find(|pair| percent_decode_str(pair.0).eq(name.bytes())).map(|pair| percent_decode_str(pair.1).into())
+    let mut parameters = request.uri().query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    parameters.find(|pair| percent_decode_str(pair.0).eq(name.bytes())).map(|pair| percent_decode_str(pair.1).into())
 }
 
 fn has_pattern<B>(
@@ -256,7 +256,8 @@ impl HostRules {
             let at = self.regexes.partition_point(|rival| rival.when.path.len() >= choice.when.path.len());
             return self.regexes.insert(at, choice);
         }
-        let is_patterned = choice.count(|of| matches!(of, Subject::Path | Subject::Service | Subject::Method)) > 0;
+        let is_patterned =
+            choice.count(|subject| matches!(subject, Subject::Path | Subject::Service | Subject::Method)) > 0;
         let paths = if choice.when.is_exact { &mut self.exact } else { &mut self.below };
         let candidates = if is_patterned { &mut self.patterned } else { paths.entry(choice.path.clone()).or_default() };
         candidates.insert(candidates.partition_point(|rival| rival.rank() >= choice.rank()), choice);
@@ -315,21 +316,21 @@ impl HostRules {
             let steps = RULE_STEPS + found.map_or(0, |found| found.path.len());
             budget.spend(steps * self.restricted.len()).map_err(|Exhausted| rule)?;
         }
-        let matching = self.restricted.iter().filter(|(own, rule)| {
-            let wins = || found.is_none_or(|other| rule.overrides(own.literal(), other));
-            *own == DeniedPath::All || (own.matches(&path) && wins())
+        let matching = self.restricted.iter().filter(|(denied, rule)| {
+            let wins = || found.is_none_or(|other| rule.overrides(denied.literal(), other));
+            *denied == DeniedPath::All || (denied.matches(&path) && wins())
         });
-        let rank = |(own, rule): &&(DeniedPath, Arc<RouteRule>)| {
-            let is_exact = matches!(own, DeniedPath::Exact(_));
-            (*own == DeniedPath::All, own.literal().len(), !rule.is_guest, rule.is_denied, is_exact)
+        let rank = |(denied, rule): &&(DeniedPath, Arc<RouteRule>)| {
+            let is_exact = matches!(denied, DeniedPath::Exact(_));
+            (*denied == DeniedPath::All, denied.literal().len(), !rule.is_guest, rule.is_denied, is_exact)
         };
         // Reversed, so that the oldest of equals wins.
         Ok(matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(found))
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<RouteRule>> {
-        let all = self.exact.values().chain([&self.patterned, &self.regexes]).chain(self.below.values());
-        all.flatten().chain(&self.default)
+        let choices = self.exact.values().chain([&self.patterned, &self.regexes]).chain(self.below.values());
+        choices.flatten().chain(&self.default)
     }
 }
 

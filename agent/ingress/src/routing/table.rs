@@ -91,15 +91,15 @@ impl Table {
 
     /// Loads the passwords that the routes reference. `secret` looks up a Secret by namespace and name.
     pub fn load_passwords<'s>(&mut self, secret: impl Fn(&str, &str) -> Option<&'s Secret>) {
-        let mut all = BTreeMap::new();
+        let mut entries = BTreeMap::new();
         for (rule, annotated) in self.routes.annotated() {
             let Some(BasicAuth { secret: name, is_map, .. }) = &annotated.behavior.access.basic else { continue };
             if let Some(found) = secret(rule.namespace(), name) {
                 let key = (format!("{}/{name}", rule.namespace()), *is_map);
-                all.entry(key).or_insert_with(|| Passwords::new(found, *is_map));
+                entries.entry(key).or_insert_with(|| Passwords::new(found, *is_map));
             }
         }
-        self.passwords = Arc::new(all);
+        self.passwords = Arc::new(entries);
     }
 
     pub(crate) fn passwords(&self, namespace: &str, auth: &BasicAuth) -> Option<&Passwords> {
@@ -113,9 +113,13 @@ impl Table {
 
     pub fn set_backend(&mut self, target: &Target, backend: Option<Backend>) {
         match backend {
-            None => drop(self.backends.remove(target)),
+            None => {
+                self.backends.remove(target);
+            }
             Some(now) if self.backends.get(target).is_some_and(|known| **known == now) => {}
-            Some(now) => drop(self.backends.insert(target.clone(), Arc::new(now))),
+            Some(now) => {
+                self.backends.insert(target.clone(), Arc::new(now));
+            }
         }
     }
 
@@ -123,7 +127,9 @@ impl Table {
     pub fn prune_backends(&mut self) {
         let wanted = self.routes.targets();
         let gone: Vec<_> = self.backends.keys().filter(|target| !wanted.contains(target)).cloned().collect();
-        gone.iter().for_each(|target| drop(self.backends.remove(target)));
+        for target in &gone {
+            self.backends.remove(target);
+        }
     }
 
     /// The endpoints of all backends.

@@ -67,15 +67,15 @@ fn read(pair: &PemKeyPair) -> Result<CertifiedKey, String> {
 }
 
 fn is_for(key: &CertifiedKey, name: &str) -> bool {
-    let parsed = key.cert.first().and_then(|own| ParsedCertificate::try_from(own).ok());
-    parsed.zip(ServerName::try_from(name).ok()).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
+    let parsed = key.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+    parsed.zip(ServerName::try_from(name).ok()).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
 }
 
 impl Certificates {
     /// Loads the certificates that `routes` references, reusing unchanged ones. `secret` looks up a pair by namespace
     /// and name.
     pub fn next(&self, routes: &Routes, secret: impl Fn(&str, &str) -> Option<PemKeyPair>) -> Certificates {
-        let mut all = Certificates::default();
+        let mut certificates = Certificates::default();
         for secret_key in routes.secrets() {
             let pair = secret_key.split_once('/').and_then(|(namespace, name)| secret(namespace, name));
             let exists = pair.is_some();
@@ -86,26 +86,31 @@ impl Certificates {
             };
 
             if exists && certificate.is_err() {
-                all.broken.push(secret_key.clone());
+                certificates.broken.push(secret_key.clone());
             }
             match certificate {
-                Ok(certificate) => drop(all.secrets.insert(secret_key.clone(), certificate)),
-                Err(reason) => drop(all.invalid.insert(secret_key.clone(), reason)),
+                Ok(certificate) => {
+                    certificates.secrets.insert(secret_key.clone(), certificate);
+                }
+                Err(reason) => {
+                    certificates.invalid.insert(secret_key.clone(), reason);
+                }
             }
         }
 
-        all.trust = self.trust.next(routes, |secret_key| Some(all.secrets.get(secret_key)?.ready.clone()));
-        all
+        certificates.trust =
+            self.trust.next(routes, |secret_key| Some(certificates.secrets.get(secret_key)?.ready.clone()));
+        certificates
     }
 
     /// The certificate to present for a server name. If a listener has several, the first that the client supports.
     pub(crate) fn find(&self, site: &Site, name: &str, schemes: &[SignatureScheme]) -> Option<&Arc<CertifiedKey>> {
-        let mut all = site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.ready));
+        let mut candidates = site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.ready));
         let has_choice = site.protocol.is_some() && site.secrets.len() > 1;
-        let best = all
+        let best = candidates
             .clone()
             .find(|candidate| has_choice && is_for(candidate, name) && candidate.key.choose_scheme(schemes).is_some());
-        best.or_else(|| all.next())
+        best.or_else(|| candidates.next())
     }
 }
 

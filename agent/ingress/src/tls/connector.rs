@@ -35,15 +35,19 @@ pub struct Connector {
 
 impl Connector {
     /// Returns `None` if the hostname is invalid.
-    pub fn new(tls: &BackendTls, roots: Arc<RootCertStore>, own: Option<Arc<CertifiedKey>>) -> Option<Connector> {
+    pub fn new(
+        tls: &BackendTls,
+        roots: Arc<RootCertStore>,
+        client_cert: Option<Arc<CertifiedKey>>,
+    ) -> Option<Connector> {
         let provider = crypto_provider();
         let roots = Some(roots).filter(|_| tls.authorities != Authorities::Any);
         let check =
             BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(check));
-        let mut config = match own {
-            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        let mut config = match client_cert {
+            Some(client_cert) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_cert))),
             None => builder.with_no_client_auth(),
         };
         // Sessions are cached by server name, but the pods behind a name do not share them.
@@ -70,8 +74,8 @@ struct BackendVerifier {
 /// Whether the certificate has exactly this SAN. URIs and requested wildcards are compared literally.
 fn has_exact_san(certificate: &[u8], wanted: &AltName) -> bool {
     let Ok((_, read)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    let Ok(Some(all)) = read.subject_alternative_name() else { return false };
-    all.value.general_names.iter().any(|name| match (name, wanted) {
+    let Ok(Some(alt_names)) = read.subject_alternative_name() else { return false };
+    alt_names.value.general_names.iter().any(|name| match (name, wanted) {
         (GeneralName::URI(is), AltName::Uri(wanted)) => is == wanted,
         (GeneralName::DNSName(is), AltName::Host(wanted)) => is.eq_ignore_ascii_case(wanted),
         _ => false,
@@ -104,19 +108,19 @@ impl ServerCertVerifier for BackendVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, own, signature, &self.algorithms)
+        verify_tls12_signature(message, leaf, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signature, &self.algorithms)
+        verify_tls13_signature(message, leaf, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

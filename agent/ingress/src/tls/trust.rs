@@ -68,16 +68,16 @@ impl ClientCertificate {
     }
 }
 
-fn store(all: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc<RootCertStore> {
+fn store(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(all);
+    roots.add_parsable_certificates(certificates);
     Arc::new(roots)
 }
 
 impl TrustInputs {
-    fn new(routes: &Routes, authorities: &[String], own: Option<&Arc<CertifiedKey>>) -> TrustInputs {
+    fn new(routes: &Routes, authorities: &[String], client_cert: Option<&Arc<CertifiedKey>>) -> TrustInputs {
         let bundles = authorities.iter().filter_map(|name| routes.ca_bundle(name)).cloned().collect();
-        TrustInputs { bundles, own_chain: own.map(|own| own.cert.clone()).unwrap_or_default() }
+        TrustInputs { bundles, own_chain: client_cert.map(|client_cert| client_cert.cert.clone()).unwrap_or_default() }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
@@ -100,19 +100,19 @@ impl TrustInputs {
 impl Trust {
     /// Builds the trust configuration for `routes`. `key` looks up the certificate in a Secret.
     pub fn next(&self, routes: &Routes, key: impl Fn(&str) -> Option<Arc<CertifiedKey>>) -> Trust {
-        let mut all = Trust::default();
+        let mut trust = Trust::default();
         for site in routes.sites() {
-            if let Some(names) = site.clients.as_ref().filter(|names| !all.client_verifiers.contains_key(*names)) {
+            if let Some(names) = site.clients.as_ref().filter(|names| !trust.client_verifiers.contains_key(*names)) {
                 let verifier = TrustInputs::new(routes, names, None).make(self.client_verifiers.get(names), |from| {
                     let provider = crypto_provider();
                     WebPkiClientVerifier::builder_with_provider(from.roots(), provider).build().ok()
                 });
-                all.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
+                trust.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
             }
 
             let secret = site.client_secret.as_deref().unwrap_or_default();
             for tls in site.rules().flat_map(RouteRule::backend_tls) {
-                if all.connector(site, tls).is_some() {
+                if trust.connector(site, tls).is_some() {
                     continue;
                 }
 
@@ -122,13 +122,14 @@ impl Trust {
                     let is_system = tls.authorities == Authorities::System;
                     Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { from.roots() }, client_key)
                 });
-                all.backend_connectors
+                trust
+                    .backend_connectors
                     .entry(tls.clone())
                     .or_default()
                     .extend(connector.map(|connector| (secret.to_owned(), connector)));
             }
         }
-        all
+        trust
     }
 
     /// `None` if none of these CAs can be parsed, in which case all clients are rejected.
@@ -139,12 +140,12 @@ impl Trust {
     /// Checked for each request, because the host may differ from the handshake's and the CAs may have changed.
     pub fn admits(&self, site: &Site, client_cert: &ClientCertificate) -> bool {
         let Some(authorities) = &site.clients else { return true };
-        let Some((verifier, (own, intermediates))) = self.verifier(authorities).zip(client_cert.chain.split_first())
+        let Some((verifier, (leaf, intermediates))) = self.verifier(authorities).zip(client_cert.chain.split_first())
         else {
             return false;
         };
         let is_verified = client_cert.verified_by.load(Ordering::Relaxed) == verifier.id
-            || verifier.value.verify_client_cert(own, intermediates, UnixTime::now()).is_ok();
+            || verifier.value.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
         if is_verified {
             client_cert.verified_by.store(verifier.id, Ordering::Relaxed);
         }

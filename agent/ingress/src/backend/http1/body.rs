@@ -119,7 +119,9 @@ impl Drop for Download {
                 self.finish();
             }
         }
-        self.upload.iter().for_each(|upload| upload.task.abort());
+        if let Some(upload) = &self.upload {
+            upload.task.abort();
+        }
     }
 }
 

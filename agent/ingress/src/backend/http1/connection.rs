@@ -140,6 +140,8 @@ impl IdleConnections {
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.watcher.iter().for_each(Waker::wake_by_ref);
+        if let Some(watcher) = &self.watcher {
+            watcher.wake_by_ref();
+        }
     }
 }

@@ -88,7 +88,9 @@ pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encod
 
     match encoder {
         Encoder::Length(0) if declared.is_none() => {}
-        Encoder::Length(length) => drop(write!(output, "content-length: {length}\r\n")),
+        Encoder::Length(length) => {
+            let _ = write!(output, "content-length: {length}\r\n");
+        }
         Encoder::Chunked(_) => output.extend_from_slice(b"transfer-encoding: chunked\r\n"),
     }
     output.extend_from_slice(b"\r\n");

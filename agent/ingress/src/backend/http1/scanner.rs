@@ -112,7 +112,7 @@ impl Scanner {
             },
             Position::Trailers if !line.ends_with(b"\r\n") => return None,
             Position::Trailers if is_empty => self.end_request(),
-            same => same,
+            other => other,
         })
     }
 
