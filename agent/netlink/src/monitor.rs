@@ -96,7 +96,11 @@ impl Changes {
     fn note_nftables(&mut self, message: Received<'_>) {
         let kind = message.kind & 0xff;
         if kind == NEWGEN {
-            self.process = message.payload.get(4..).and_then(|all| wire::find(all, GEN_PROCESS_NAME)).map(wire::text);
+            self.process = message
+                .payload
+                .get(4..)
+                .and_then(|attributes| wire::find(attributes, GEN_PROCESS_NAME))
+                .map(wire::text);
         } else if let Some(table) = Table::named_in(message.payload) {
             if kind != NEWSETELEM && kind != DELSETELEM {
                 self.restructured.insert(table.clone());

@@ -305,8 +305,8 @@ impl Rt {
 
     /// Deletes a route. A missing route is ignored.
     pub fn delete_route(&mut self, route: &Route) -> Result<()> {
-        let what = format!("delete the route to {}", route.to);
-        ignore_not_found(self.socket.request(&what, route_message(libc::RTM_DELROUTE, 0, route)))
+        let operation = format!("delete the route to {}", route.to);
+        ignore_not_found(self.socket.request(&operation, route_message(libc::RTM_DELROUTE, 0, route)))
     }
 
     /// The permanent ARP and NDP entries.
@@ -488,8 +488,9 @@ fn route_of(payload: &[u8]) -> Option<Route> {
         return None;
     }
 
-    let everywhere =
-        [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])].into_iter().find(|any| wire::family(*any) == header[0])?;
+    let everywhere = [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])]
+        .into_iter()
+        .find(|unspecified| wire::family(*unspecified) == header[0])?;
     let address = |kind| wire::find(attributes, kind).and_then(wire::address);
     Some(Route {
         to: Cidr::around(address(libc::RTA_DST).unwrap_or(everywhere), header[1]),

@@ -35,17 +35,17 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// A failed operation, with the kernel's error message if there is one.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: {reason}{}", if detail.is_empty() { String::new() } else { format!(" ({detail})") })]
+#[error("{operation}: {reason}{}", if detail.is_empty() { String::new() } else { format!(" ({detail})") })]
 pub struct Error {
-    what: String,
+    operation: String,
     #[source]
     reason: io::Error,
     detail: String,
 }
 
 impl Error {
-    pub fn new(what: impl Into<String>, reason: impl Into<io::Error>) -> Error {
-        Error { what: what.into(), reason: reason.into(), detail: String::new() }
+    pub fn new(operation: impl Into<String>, reason: impl Into<io::Error>) -> Error {
+        Error { operation: operation.into(), reason: reason.into(), detail: String::new() }
     }
 
     /// The errno, or 0 if the error did not come from the kernel.
@@ -80,7 +80,7 @@ impl Socket {
 
     /// A netfilter socket with a port ID that [`Socket::ignore_tagged_senders`] recognises.
     pub(crate) fn netfilter_tagged() -> Result<Socket> {
-        let ports = (0..=u16::MAX).map(|n| u32::from(PORT_TAG) << 16 | u32::from(n));
+        let ports = (0..=u16::MAX).map(|number| u32::from(PORT_TAG) << 16 | u32::from(number));
         Socket::open_at(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket", ports)
     }
 
@@ -94,13 +94,13 @@ impl Socket {
         Socket::open(SockProtocol::NetlinkSockDiag, "open a socket diagnostics netlink socket")
     }
 
-    fn open(protocol: SockProtocol, what: &str) -> Result<Socket> {
-        Socket::open_at(protocol, what, std::iter::once(0))
+    fn open(protocol: SockProtocol, operation: &str) -> Result<Socket> {
+        Socket::open_at(protocol, operation, std::iter::once(0))
     }
 
     /// Binds to the first free port id; 0 lets the kernel choose.
-    fn open_at(protocol: SockProtocol, what: &str, ports: impl Iterator<Item = u32>) -> Result<Socket> {
-        let fail = |error: nix::Error| Error::new(what, error);
+    fn open_at(protocol: SockProtocol, operation: &str, ports: impl Iterator<Item = u32>) -> Result<Socket> {
+        let fail = |error: nix::Error| Error::new(operation, error);
         let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(fail)?;
         let mut attempts = ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0)));
         let taken = Err(nix::Error::EADDRINUSE);
@@ -127,7 +127,7 @@ impl Socket {
     /// Makes the kernel discard the notifications that Skiff's own changes cause, so that they neither wake the reader
     /// nor fill its buffer.
     pub(crate) fn ignore_tagged_senders(&self) -> Result<()> {
-        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        let step = |code: u32, jf, operand| libc::sock_filter { code: code as u16, jt: 0, jf, k: operand };
         // Classic BPF loads in network byte order; `nlmsg_pid` is in host byte order, at offset 12.
         let mut program = [
             step(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, if cfg!(target_endian = "little") { 14 } else { 12 }),
@@ -141,73 +141,78 @@ impl Socket {
     }
 
     /// Reads the pending notifications without blocking. Returns false if some were lost.
-    pub(crate) fn drain(&mut self, mut each: impl FnMut(wire::Received<'_>)) -> bool {
+    pub(crate) fn drain(&mut self, mut on_message: impl FnMut(wire::Received<'_>)) -> bool {
         let mut is_complete = true;
         loop {
             match recv(self.fd.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
-                Ok(length) => wire::messages(&self.buffer[..length]).for_each(&mut each),
+                Ok(length) => wire::messages(&self.buffer[..length]).for_each(&mut on_message),
                 Err(nix::Error::ENOBUFS) => is_complete = false,
                 Err(_) => return is_complete,
             }
         }
     }
 
-    /// Sends a message and waits for the acknowledgement. `what` describes the operation in errors.
-    pub fn request(&mut self, what: &str, message: Message) -> Result<()> {
-        self.query(what, message, |_| {})
+    /// Sends a message and waits for the acknowledgement. `operation` describes the request in errors.
+    pub fn request(&mut self, operation: &str, message: Message) -> Result<()> {
+        self.query(operation, message, |_| {})
     }
 
     /// Like [`Socket::request`], and passes the response payload to `on_response`.
-    pub fn query(&mut self, what: &str, mut message: Message, mut on_response: impl FnMut(&[u8])) -> Result<()> {
+    pub fn query(&mut self, operation: &str, mut message: Message, mut on_response: impl FnMut(&[u8])) -> Result<()> {
         message.add_flags(libc::NLM_F_ACK);
         let sequence = self.next();
-        self.send(what, message.finish(sequence))?;
+        self.send(operation, message.finish(sequence))?;
         loop {
-            let length = self.receive(what)?;
+            let length = self.receive(operation)?;
             for got in wire::messages(&self.buffer[..length]).filter(|got| got.sequence == sequence) {
                 if got.kind == NLMSG_ERROR {
-                    return parse_ack(what, got);
+                    return parse_ack(operation, got);
                 }
                 on_response(got.payload);
             }
         }
     }
 
-    /// Dumps all objects of a kind, passing each one's type and payload to `each`.
-    pub fn dump(&mut self, what: &str, mut message: Message, mut each: impl FnMut(u16, &[u8])) -> Result<()> {
+    /// Dumps all objects of a kind, passing each one's type and payload to `on_message`.
+    pub fn dump(
+        &mut self,
+        operation: &str,
+        mut message: Message,
+        mut on_message: impl FnMut(u16, &[u8]),
+    ) -> Result<()> {
         message.add_flags(libc::NLM_F_DUMP);
         let mut seen: Vec<(u16, Vec<u8>)> = Vec::new();
         for _ in 0..DUMP_TRIES {
             seen.clear();
             let sequence = self.next();
-            self.send(what, message.finish(sequence))?;
+            self.send(operation, message.finish(sequence))?;
 
-            let mut interrupted = false;
+            let mut is_interrupted = false;
             'response: loop {
-                let length = self.receive(what)?;
+                let length = self.receive(operation)?;
                 for received in wire::messages(&self.buffer[..length]) {
                     if received.sequence != sequence {
                         continue;
                     }
-                    interrupted |= received.flags & NLM_F_DUMP_INTR != 0;
+                    is_interrupted |= received.flags & NLM_F_DUMP_INTR != 0;
                     match received.kind {
                         NLMSG_DONE => break 'response,
-                        NLMSG_ERROR => return parse_ack(what, received),
+                        NLMSG_ERROR => return parse_ack(operation, received),
                         kind => seen.push((kind, received.payload.to_vec())),
                     }
                 }
             }
 
-            if !interrupted {
+            if !is_interrupted {
                 for (kind, payload) in &seen {
-                    each(*kind, payload);
+                    on_message(*kind, payload);
                 }
                 return Ok(());
             }
         }
 
         Err(Error::new(
-            what,
+            operation,
             io::Error::new(
                 io::ErrorKind::Interrupted,
                 "the dump was interrupted by concurrent changes on every attempt",
@@ -219,7 +224,7 @@ impl Socket {
     ///
     /// Only the last change requests an acknowledgement, so that a large batch cannot overflow the receive buffer. The
     /// kernel always reports a failed change, and reports a failure of the entire batch against `begin`.
-    pub fn batch(&mut self, what: &str, begin: Message, changes: Vec<Message>, end: Message) -> Result<()> {
+    pub fn batch(&mut self, operation: &str, begin: Message, changes: Vec<Message>, end: Message) -> Result<()> {
         let Some(last_index) = changes.len().checked_sub(1) else { return Ok(()) };
 
         let first = self.next();
@@ -236,20 +241,20 @@ impl Socket {
         bytes.extend_from_slice(end.clone().finish(closing));
 
         if bytes.len() > SEND_BYTES {
-            setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(what, error))?;
+            setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(operation, error))?;
         }
-        self.send(what, &bytes)?;
+        self.send(operation, &bytes)?;
 
         let mut first_error = None;
         loop {
-            let length = self.receive(what)?;
+            let length = self.receive(operation)?;
             for received in wire::messages(&self.buffer[..length]) {
                 if received.kind != NLMSG_ERROR || received.sequence < first || received.sequence > closing {
                     continue;
                 }
-                if let Err(error) = parse_ack(what, received) {
+                if let Err(error) = parse_ack(operation, received) {
                     let nth = received.sequence - first;
-                    first_error.get_or_insert(Error { what: format!("{what}, change {nth}"), ..error });
+                    first_error.get_or_insert(Error { operation: format!("{operation}, change {nth}"), ..error });
                 }
                 if received.sequence == last || (received.sequence == first && first_error.is_some()) {
                     return first_error.map_or(Ok(()), Err);
@@ -263,16 +268,16 @@ impl Socket {
         self.sequence
     }
 
-    fn send(&self, what: &str, bytes: &[u8]) -> Result<()> {
-        send(self.fd.as_raw_fd(), bytes, MsgFlags::empty()).map(drop).map_err(|error| Error::new(what, error))
+    fn send(&self, operation: &str, bytes: &[u8]) -> Result<()> {
+        send(self.fd.as_raw_fd(), bytes, MsgFlags::empty()).map(drop).map_err(|error| Error::new(operation, error))
     }
 
-    fn receive(&mut self, what: &str) -> Result<usize> {
+    fn receive(&mut self, operation: &str) -> Result<usize> {
         loop {
             match recv(self.fd.as_raw_fd(), &mut self.buffer, MsgFlags::empty()) {
                 Ok(length) => return Ok(length),
                 Err(nix::Error::EINTR) => {}
-                Err(error) => return Err(Error::new(what, error)),
+                Err(error) => return Err(Error::new(operation, error)),
             }
         }
     }
@@ -292,7 +297,7 @@ fn set_option<T>(fd: &OwnedFd, level: i32, option: i32, value: &T) -> nix::Resul
 }
 
 /// Parses an NLMSG_ERROR: an errno (0 for success) and an optional message.
-fn parse_ack(what: &str, got: wire::Received<'_>) -> Result<()> {
+fn parse_ack(operation: &str, got: wire::Received<'_>) -> Result<()> {
     let code = wire::number(got.payload).unwrap_or(0) as i32;
     if code == 0 {
         return Ok(());
@@ -302,5 +307,5 @@ fn parse_ack(what: &str, got: wire::Received<'_>) -> Result<()> {
         .flatten()
         .map(wire::text)
         .unwrap_or_default();
-    Err(Error { what: what.to_owned(), reason: io::Error::from_raw_os_error(-code), detail })
+    Err(Error { operation: operation.to_owned(), reason: io::Error::from_raw_os_error(-code), detail })
 }

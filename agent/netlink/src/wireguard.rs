@@ -74,7 +74,8 @@ impl Wireguard {
         let message = self.message(GET_DEVICE);
         let mut keys = Vec::new();
         self.socket.dump(&format!("list the peers of {}", self.device), message, |_, payload| {
-            let peers = payload.get(4..).and_then(|all| wire::find(all, DEVICE_PEERS)).unwrap_or_default();
+            let peers =
+                payload.get(4..).and_then(|attributes| wire::find(attributes, DEVICE_PEERS)).unwrap_or_default();
             keys.extend(
                 wire::attributes(peers).filter_map(|(_, peer)| Key::try_from(wire::find(peer, PEER_KEY)?).ok()),
             );
@@ -88,7 +89,9 @@ impl Wireguard {
         message.nest(DEVICE_PEERS, |peers| {
             peers.nest(0, |peer| {
                 peer.attr(PEER_KEY, key).number(PEER_FLAGS, if remote.is_some() { REPLACE_ALLOWED } else { REMOVE });
-                remote.into_iter().for_each(|remote| put_remote(peer, remote));
+                if let Some(remote) = remote {
+                    put_remote(peer, remote);
+                }
             });
         });
         self.socket.request(&format!("change a peer of {}", self.device), message)
@@ -110,9 +113,9 @@ fn put_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
     let port = endpoint.port().to_be_bytes();
     peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, before, &octets(ip), after].concat());
 
-    peer.nest(PEER_ALLOWED, |all| {
+    peer.nest(PEER_ALLOWED, |list| {
         for range in allowed {
-            all.nest(0, |entry| {
+            list.nest(0, |entry| {
                 entry.attr(ALLOWED_FAMILY, &family(range.base())).address(ALLOWED_ADDRESS, range.base());
                 entry.attr(ALLOWED_PREFIX, &[range.prefix()]);
             });

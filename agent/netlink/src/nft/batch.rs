@@ -201,7 +201,7 @@ impl Batch {
         });
     }
 
-    fn rule(&mut self, chain: &str, expressions: &[Expr], flags: i32, more: impl FnOnce(&mut Message)) {
+    fn rule(&mut self, chain: &str, expressions: &[Expr], flags: i32, add_attributes: impl FnOnce(&mut Message)) {
         let table = self.table.clone();
         let family = self.family;
         self.push(NEWRULE, libc::NLM_F_CREATE | flags, |message| {
@@ -210,7 +210,7 @@ impl Batch {
                     list.nest(LIST_ELEM, |element| expression.write(element, family));
                 }
             });
-            more(message);
+            add_attributes(message);
         });
     }
 
@@ -379,27 +379,27 @@ impl Nft {
     }
 
     /// Applies the batch atomically. On failure, nothing changes and the first error is returned.
-    pub fn commit(&mut self, what: &str, batch: Batch) -> Result<()> {
+    pub fn commit(&mut self, operation: &str, batch: Batch) -> Result<()> {
         let mark = |kind| {
             let mut message = Message::new(kind, 0);
             let subsystem = (libc::NFNL_SUBSYS_NFTABLES as u16).to_be_bytes();
             message.raw(&[libc::AF_UNSPEC as u8, 0, subsystem[0], subsystem[1]]);
             message
         };
-        self.socket.batch(what, mark(BATCH_BEGIN), batch.messages, mark(BATCH_END))
+        self.socket.batch(operation, mark(BATCH_BEGIN), batch.messages, mark(BATCH_END))
     }
 
     /// Whether a table exists.
     pub fn has_table(&mut self, family: Family, name: &str) -> Result<bool> {
-        let mut found = false;
+        let mut is_found = false;
         let mut message = Message::new(SUBSYSTEM | GETTABLE, 0);
         message.raw(&[family as u8, 0, 0, 0]);
-        let each = |_, payload: &[u8]| {
+        let on_message = |_, payload: &[u8]| {
             let table = payload.get(4..).and_then(|attributes| wire::find(attributes, 1)).map(wire::text);
-            found |= table.as_deref() == Some(name);
+            is_found |= table.as_deref() == Some(name);
         };
-        self.socket.dump("list the nftables tables", message, each)?;
-        Ok(found)
+        self.socket.dump("list the nftables tables", message, on_message)?;
+        Ok(is_found)
     }
 
     /// Deletes a table if it exists.

@@ -243,10 +243,10 @@ fn compare(data: &mut Message, register: u32, operation: u32, bytes: &[u8]) {
 /// Writes a named expression whose data is filled in by the closure.
 type Writer<'a> = dyn FnMut(&str, &dyn Fn(&mut Message)) + 'a;
 
-fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Message)) {
+fn lookup(named: &mut Writer<'_>, set: &str, from: u32, add_attributes: &dyn Fn(&mut Message)) {
     named("lookup", &|data| {
         data.text(1, set).number_be(2, from);
-        more(data);
+        add_attributes(data);
     });
 }
 
@@ -275,9 +275,9 @@ fn xt_mark(named: &mut Writer<'_>, bits: u32) {
     });
 }
 
-fn reject(named: &mut Writer<'_>, how: u32, code: u8) {
+fn reject(named: &mut Writer<'_>, reject_type: u32, code: u8) {
     named("reject", &|data| {
-        data.number_be(1, how).attr(2, &[code]);
+        data.number_be(1, reject_type).attr(2, &[code]);
     });
 }
 
