@@ -32,9 +32,9 @@ impl Announcer {
     pub fn reconcile(&mut self, rt: &mut Rt, uplinks: &[Uplink], wanted: &BTreeSet<IpAddr>) -> Result<()> {
         // An address that cannot be deleted expires eventually.
         self.0.retain(|ip, (address, _)| wanted.contains(ip) || rt.delete_address(*address).is_err());
-        let each: Vec<_> =
+        let results: Vec<_> =
             wanted.iter().map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("announcing {ip}"))).collect();
-        each.into_iter().collect()
+        results.into_iter().collect()
     }
 
     fn renew(&mut self, rt: &mut Rt, uplinks: &[Uplink], ip: IpAddr) -> Result<()> {
@@ -47,7 +47,7 @@ impl Announcer {
             let is_own = rt
                 .addresses()?
                 .iter()
-                .any(|has| has.ip == ip && (has.index, has.prefix) != (address.index, address.prefix));
+                .any(|other| other.ip == ip && (other.index, other.prefix) != (address.index, address.prefix));
             ensure!(!is_own, "the address is already assigned to this machine; remove it from --load-balancer-pool");
         }
 
@@ -98,8 +98,8 @@ fn send_unsolicited_na(link: &LinkAddr, ip: Ipv6Addr) -> Result<()> {
     let packet = [OVERRIDING_ADVERTISEMENT, &ip.octets(), &[2, 1], &link.addr().unwrap_or_default()].concat();
     let socket = socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)?;
     setsockopt(&socket, sockopt::Ipv6MulticastHops, &255)?;
-    let all = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, link.ifindex() as u32);
-    sendto(socket.as_raw_fd(), &packet, &SockaddrIn6::from(all), MsgFlags::MSG_DONTWAIT)
+    let all_nodes = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, link.ifindex() as u32);
+    sendto(socket.as_raw_fd(), &packet, &SockaddrIn6::from(all_nodes), MsgFlags::MSG_DONTWAIT)
         .map(drop)
         .context("sending NDP")
 }

@@ -70,7 +70,9 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     for name in &dead {
         batch.delete_chain(name);
     }
-    removed_sets.into_iter().for_each(|name| batch.delete_map(name));
+    for name in removed_sets {
+        batch.delete_map(name);
+    }
 }
 
 /// The keys whose values differ, with the old and new value.
@@ -87,26 +89,27 @@ fn differences<'a, K: Ord, V: PartialEq>(
 
 /// The map entries for these elements of a program.
 fn entries(program: &Program, elements: &BTreeSet<&Element>) -> Entries {
-    let mut all = Entries::new();
+    let mut entries = Entries::new();
     for &element in elements {
         let Some(id) = program.claims.get(element).and_then(|ids| ids.first()) else { continue };
         let plain = program.chains.get(id).and_then(|body| body.plain());
         let chain = plain.map_or_else(|| id.to_string(), |endpoints| layout::one_of(endpoints.len()));
-        all.insert(element.clone(), Data::Verdict(Verdict::Goto(chain)));
-        all.extend(
-            numbered(plain.unwrap_or_default()).map(|(nth, to)| ((ENDPOINTS, [element.1.clone(), nth].concat()), to)),
+        entries.insert(element.clone(), Data::Verdict(Verdict::Goto(chain)));
+        entries.extend(
+            number_endpoints(plain.unwrap_or_default())
+                .map(|(nth, to)| ((ENDPOINTS, [element.1.clone(), nth].concat()), to)),
         );
     }
-    all
+    entries
 }
 
-fn only_in(these: &Entries, others: &Entries, map: &str) -> impl Iterator<Item = (Vec<u8>, Data)> {
-    let differing = these.iter().filter(move |(element, data)| element.0 == map && others.get(element) != Some(data));
+fn only_in(entries: &Entries, others: &Entries, map: &str) -> impl Iterator<Item = (Vec<u8>, Data)> {
+    let differing = entries.iter().filter(move |(element, data)| element.0 == map && others.get(element) != Some(data));
     differing.map(|((_, key), data)| (key.clone(), data.clone()))
 }
 
 /// number from 0 : address . port
-fn numbered(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
+fn number_endpoints(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
     let value = |to: &Endpoint| Data::Value([&octets(to.ip)[..], &to.port.to_be_bytes(), &[0, 0]].concat());
     (0u32..).map(|nth| nth.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
@@ -122,7 +125,9 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
                 ..=ENDPOINTS_WITHOUT_MAP => rules.extend(balance_rules(batch.family(), endpoints, sticky.is_some())),
                 _ => rules.push(balance_by_map(batch, endpoints, sticky.is_some())),
             }
-            rules.iter().for_each(|rule| batch.add_rule(chain, &[&is_protocol[..], rule].concat()));
+            for rule in &rules {
+                batch.add_rule(chain, &[&is_protocol[..], rule].concat());
+            }
         }
         ChainRule::From(range, other) => {
             let mut rule = Expr::within(Load::Source, *range, true);
@@ -197,7 +202,7 @@ fn balance_rules(family: Family, endpoints: &[Endpoint], sticky: bool) -> impl I
 
 fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Vec<Expr> {
     const TYPE_INTEGER: u32 = 4;
-    let elements: Vec<_> = numbered(endpoints).collect();
+    let elements: Vec<_> = number_endpoints(endpoints).collect();
     let modulus = elements.len() as u32;
     let set = batch.add_anonymous(
         (TYPE_INTEGER, 4),

@@ -11,20 +11,20 @@ use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, po
 
 /// Removes the node's devices, addresses, routes, tables and firewall rules from the calling thread's namespace.
 ///
-/// `own` lists the node's ranges, if they are known. `other` lists those of standalone containers, whose network has
-/// the same marks and is kept.
+/// `own_ranges` lists the node's ranges, if they are known. `other` lists those of standalone containers, whose network
+/// has the same marks and is kept.
 ///
 /// # Errors
 /// The kernel or the host's firewall rejects a change. The call can be repeated.
-pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
+pub fn remove_node(own_ranges: &[Cidr], other: &[Cidr]) -> Result<()> {
     let overlaps = |ranges: &[Cidr], range: Cidr| ranges.iter().any(|other_range| other_range.overlaps(&range));
-    let is_other = |range: Cidr| overlaps(other, range) && !overlaps(own, range);
+    let is_other = |range: Cidr| overlaps(other, range) && !overlaps(own_ranges, range);
     let mut rt = Rt::open()?;
     let marked = rt.routes()?.into_iter().filter(|route| route.protocol == pods::PROTOCOL);
     let (kept, routes): (Vec<_>, Vec<_>) = marked.partition(|route| is_other(route.to));
 
     // The routes go last, because they identify the addresses and the tables' owner if this is interrupted.
-    let ranges: Vec<_> = routes.iter().map(|route| route.to).chain(own.iter().copied()).collect();
+    let ranges: Vec<_> = routes.iter().map(|route| route.to).chain(own_ranges.iter().copied()).collect();
     let lo = rt.link("lo")?.map(|link| link.index);
     for address in rt.addresses()? {
         let host = Cidr::host(address.ip);

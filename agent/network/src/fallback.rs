@@ -72,9 +72,10 @@ impl Network {
 /// Checks the paths that are longest overdue. None when the network is gone.
 fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<Result<(), String>> {
     let mut paths = if_alive(inner, |inner| {
-        let all = inner.routing.probes(&inner.config, |_| true).into_iter();
-        let all = all.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
-        all.filter(|(detour, trial)| detour.is_some() || matches!(trial.path, Some(PeerPath::Direct { .. })))
+        let trials = inner.routing.probes(&inner.config, |_| true).into_iter();
+        let trials = trials.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
+        trials
+            .filter(|(detour, trial)| detour.is_some() || matches!(trial.path, Some(PeerPath::Direct { .. })))
             .collect::<Vec<_>>()
     })?;
     let now = Instant::now();
@@ -100,10 +101,10 @@ fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Optio
 }
 
 fn responds(trial: &PathProbe, target: Target) -> bool {
-    let any = |like: IpAddr| Cidr::around(like, 0).base();
+    let unspecified = |like: IpAddr| Cidr::around(like, 0).base();
     match target {
         Target::Pods => probe::responds(inner_address(trial.from), inner_address(trial.to)),
-        Target::Machine => trial.path.is_some_and(|way| probe::responds(any(way.node_ip()), way.node_ip())),
+        Target::Machine => trial.path.is_some_and(|way| probe::responds(unspecified(way.node_ip()), way.node_ip())),
         Target::Tunnel => probe::responds(trial.from.base(), trial.to.base()),
     }
 }

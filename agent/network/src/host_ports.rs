@@ -14,12 +14,12 @@ pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
     skiff_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
 }
 
-pub fn save(dir: &Path, all: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
+pub fn save(dir: &Path, host_ports: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
     let file = dir.join(FILE);
     let fresh = file.with_extension("json.new");
     let write = || {
         std::fs::create_dir_all(dir)?;
-        std::fs::write(&fresh, skiff_json::to_vec(all)?)?;
+        std::fs::write(&fresh, skiff_json::to_vec(host_ports)?)?;
         std::fs::rename(&fresh, &file)
     };
     write().with_context(|| format!("write the record of host ports {}", file.display()))

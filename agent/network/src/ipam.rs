@@ -35,10 +35,10 @@ impl AddressPool {
             return None;
         }
         for step in 0..span {
-            let n = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
-            let address = self.range.nth(n)?;
+            let offset = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
+            let address = self.range.nth(offset)?;
             if self.taken.insert(address) {
-                self.next = RESERVED + (n - RESERVED + 1) % span;
+                self.next = RESERVED + (offset - RESERVED + 1) % span;
                 return Some(address);
             }
         }

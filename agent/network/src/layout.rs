@@ -66,7 +66,7 @@ pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
 /// The type number and size of a concatenation.
 pub fn concat_types(types: &[(u32, u32)]) -> (u32, u32) {
-    types.iter().fold((0, 0), |all, part| ((all.0 << 6) | part.0, all.1 + part.1))
+    types.iter().fold((0, 0), |bits, part| ((bits.0 << 6) | part.0, bits.1 + part.1))
 }
 
 /// A set whose keys have these types.

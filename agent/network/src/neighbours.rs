@@ -41,8 +41,8 @@ pub(crate) fn owners(device: u32, ip: IpAddr) -> Result<BTreeSet<Mac>> {
     }
 
     if !found.is_empty() {
-        for own in link_addresses()?.filter_map(|link| link.addr()) {
-            found.remove(&own);
+        for local_address in link_addresses()?.filter_map(|link| link.addr()) {
+            found.remove(&local_address);
         }
     }
     Ok(found)

@@ -125,10 +125,12 @@ impl Network {
     }
 
     /// Sets the cluster's pod CIDRs. Services use them from the next [`Network::set_services`].
-    pub async fn set_ranges(&self, all: Vec<Cidr>) -> Result<()> {
+    pub async fn set_ranges(&self, ranges: Vec<Cidr>) -> Result<()> {
         self.with(move |Inner { config, stacks, routing, namespace, .. }| {
-            config.extra_cidrs = all;
-            stacks.iter_mut().for_each(|stack| stack.set_ranges(config));
+            config.extra_cidrs = ranges;
+            for stack in stacks.iter_mut() {
+                stack.set_ranges(config);
+            }
             if routing.encrypted.is_some() {
                 netns::inside_file(namespace, || encrypted::guard(config))?
             } else {
@@ -189,7 +191,9 @@ impl Network {
     /// would reset their retransmissions.
     pub async fn settle(&self) -> Result<()> {
         let has_pending = |inner: &mut Inner| match std::mem::take(&mut inner.lost_endpoints) {
-            true => inner.stacks.iter_mut().try_fold(false, |some, stack| Ok(some || stack.has_unreplied_flows()?)),
+            true => {
+                inner.stacks.iter_mut().try_fold(false, |has_any, stack| Ok(has_any || stack.has_unreplied_flows()?))
+            }
             false => Ok(false),
         };
         if self.with(has_pending).await? {
@@ -420,14 +424,20 @@ impl Inner {
     fn allocate_ips(&mut self) -> Result<Vec<IpAddr>> {
         let ips: Vec<_> = self.stacks.iter_mut().map_while(|stack| stack.pool.allocate()).collect();
         let Some(full) = self.stacks.get(ips.len()) else { return Ok(ips) };
-        let all = full.pool.capacity();
+        let capacity = full.pool.capacity();
         let range = full.ranges.pods;
         self.free(&ips);
-        anyhow::bail!("all {all} pod addresses of {range} are taken; run fewer pods or use a larger per-node range")
+        anyhow::bail!(
+            "all {capacity} pod addresses of {range} are taken; run fewer pods or use a larger per-node range"
+        )
     }
 
     fn free(&mut self, ips: &[IpAddr]) {
-        self.stacks.iter_mut().for_each(|stack| ips.iter().for_each(|ip| stack.pool.free(*ip)));
+        for stack in &mut self.stacks {
+            for ip in ips {
+                stack.pool.free(*ip);
+            }
+        }
     }
 
     fn detach(&mut self, uid: &str) -> Result<()> {
@@ -446,7 +456,9 @@ impl Inner {
     }
 
     fn set_policies(&mut self, policies: Policies) -> Result<()> {
-        self.stacks.iter_mut().for_each(|stack| stack.policies.set(policies.clone()));
+        for stack in &mut self.stacks {
+            stack.policies.set(policies.clone());
+        }
         self.enforce_policies()
     }
 
@@ -514,8 +526,8 @@ impl Inner {
     }
 
     fn sync_host_ports(&mut self) -> Result<()> {
-        let all = self.desired.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
-        host_ports::save(&self.config.state_dir, &all.filter(|(_, ports)| !ports.is_empty()).collect())?;
+        let host_ports = self.desired.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
+        host_ports::save(&self.config.state_dir, &host_ports.filter(|(_, ports)| !ports.is_empty()).collect())?;
         self.sync_loopback()?;
         self.reprogram().map(drop)
     }

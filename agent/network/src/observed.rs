@@ -23,7 +23,9 @@ pub struct Observed {
 impl Observed {
     pub fn read(rt: &mut Rt) -> skiff_netlink::Result<Observed> {
         let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        rt.routes()?.into_iter().for_each(|route| routes.entry(route.to).or_default().push(route));
+        for route in rt.routes()? {
+            routes.entry(route.to).or_default().push(route);
+        }
         let links: BTreeMap<_, _> = rt.links()?.into_iter().map(|link| (link.index, link)).collect();
         let has_tunnel = links.values().any(|link| link.tunnel_source.is_some());
         Ok(Observed {
@@ -63,10 +65,10 @@ pub struct Repairs {
 }
 
 impl Repairs {
-    pub fn note<E: Into<anyhow::Error>>(&mut self, what: String, outcome: Result<(), E>) {
+    pub fn note<E: Into<anyhow::Error>>(&mut self, subject: String, outcome: Result<(), E>) {
         match outcome {
-            Ok(()) => self.restored.push(what),
-            Err(error) => self.failed.push(format!("{what} ({})", error.into())),
+            Ok(()) => self.restored.push(subject),
+            Err(error) => self.failed.push(format!("{subject} ({})", error.into())),
         }
     }
 }

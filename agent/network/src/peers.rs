@@ -52,8 +52,9 @@ impl PeerPath {
 pub fn desired_paths(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, PeerPath> {
     let is_other =
         |peer: &&Peer| peer.name != config.node && !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip));
-    let all = peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to)));
-    all.filter(|(_, to)| own_pods(config, *to).is_some_and(|own| !own.overlaps(to)))
+    let peer_ranges = peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to)));
+    peer_ranges
+        .filter(|(_, to)| own_pods(config, *to).is_some_and(|local_range| !local_range.overlaps(to)))
         .filter_map(|(peer, to)| Some((to, peer_path(config.overlay, uplinks, peer, to)?)))
         .collect()
 }
@@ -74,7 +75,7 @@ fn peer_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Opt
 pub(crate) fn overlay_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) -> Option<PeerPath> {
     // Each node's overlay listens in its first family only.
     let node_ip =
-        *peer.node_ips.first().filter(|ip| uplinks.first().is_some_and(|own| own.subnet.is_of_family(**ip)))?;
+        *peer.node_ips.first().filter(|ip| uplinks.first().is_some_and(|uplink| uplink.subnet.is_of_family(**ip)))?;
     match overlay {
         Overlay::None => None,
         Overlay::Wireguard => Some(PeerPath::Encrypted { node_ip }),
@@ -84,7 +85,7 @@ pub(crate) fn overlay_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) ->
 
 /// This node's pods of the same family as others.
 pub(crate) fn own_pods(config: &Config, others: Cidr) -> Option<Cidr> {
-    config.ranges.iter().map(|ranges| ranges.pods).find(|own| own.is_of_family(others.base()))
+    config.ranges.iter().map(|ranges| ranges.pods).find(|local_range| local_range.is_of_family(others.base()))
 }
 
 /// Derives the overlay device's MAC address from the node's first pod CIDR, so that it need not be published.
@@ -124,7 +125,8 @@ pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> 
 
 /// The overlay next hop, which exists only as a neighbour entry. For IPv6 it must be link-local.
 pub(crate) fn gateway(to: Cidr) -> IpAddr {
-    let link_local: u128 = 0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |all, byte| all << 8 | u128::from(byte));
+    let link_local: u128 =
+        0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |bits, byte| bits << 8 | u128::from(byte));
     if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
 }
 
@@ -147,7 +149,7 @@ pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, peer_path: Peer
         rt.add_neighbour(tunnel, gateway(to), mac)?;
     }
     if !matches!(peer_path, PeerPath::Direct { .. }) {
-        route.source = own_pods(config, to).map(|own| own.base());
+        route.source = own_pods(config, to).map(|local_range| local_range.base());
     }
     rt.add_route(&route)
 }

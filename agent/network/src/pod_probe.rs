@@ -67,7 +67,7 @@ impl ProbePod {
         let settings = self.network.with(|inner| Ok((inner.config.dns_ip, inner.routing.pod_mtu(&inner.config))));
         let (dns_ip, mtu) = settings.await?;
         let namespace = self.namespace.try_clone()?;
-        let all = move || {
+        let run_probes = move || {
             std::thread::scope(|scope| {
                 let threads: Vec<_> = checks.iter().map(|check| scope.spawn(move || run(check, dns_ip, mtu))).collect();
                 threads
@@ -76,27 +76,28 @@ impl ProbePod {
                     .collect()
             })
         };
-        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, all)).await??)
+        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, run_probes)).await??)
     }
 }
 
-fn any(like: IpAddr) -> IpAddr {
+fn unspecified_like(like: IpAddr) -> IpAddr {
     Cidr::around(like, 0).base()
 }
 
 fn run(check: &Check, dns_ip: Option<IpAddr>, mtu: u32) -> Result<(), String> {
     let connect = |to: SocketAddr| {
-        retry(|| TcpStream::connect_timeout(&to, TIMEOUT).map(drop)).map_err(|why| format!("TCP to {to}: {why}"))
+        retry(|| TcpStream::connect_timeout(&to, TIMEOUT).map(drop)).map_err(|reason| format!("TCP to {to}: {reason}"))
     };
     match check {
         Check::Dns(name) => {
             let server = dns_ip.ok_or("the node has no cluster DNS address")?;
-            retry(|| resolve(server, name)).map_err(|why| format!("query for {name} at {server}: {why}"))
+            retry(|| resolve(server, name)).map_err(|reason| format!("query for {name} at {server}: {reason}"))
         }
         Check::Service(to) => connect(*to),
         Check::Pod(ip) => {
             connect((*ip, PORT).into())?;
-            retry(|| probe::echo(any(*ip), *ip, mtu)).map_err(|why| format!("ping of {mtu} bytes to {ip}: {why}"))
+            retry(|| probe::echo(unspecified_like(*ip), *ip, mtu))
+                .map_err(|reason| format!("ping of {mtu} bytes to {ip}: {reason}"))
         }
     }
 }
@@ -117,7 +118,7 @@ fn resolve(server: IpAddr, name: &str) -> io::Result<()> {
     }
     query.extend([0, 0, if server.is_ipv4() { 1 } else { 28 }, 0, 1]);
 
-    let socket = UdpSocket::bind((any(server), 0))?;
+    let socket = UdpSocket::bind((unspecified_like(server), 0))?;
     let mut response = [0; 512];
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect((server, 53))?;

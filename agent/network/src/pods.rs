@@ -42,14 +42,16 @@ pub fn device_key(uid: &str) -> Vec<u8> {
 }
 
 /// The pods' gateway, an unassigned address that stands in for the node-side veth.
-fn gateway(of: IpAddr) -> IpAddr {
-    if of.is_ipv4() { IpAddr::from([169, 254, 1, 1]) } else { IpAddr::from([0xfe80, 0, 0, 0, 0, 0, 0, 1]) }
+fn gateway(pod_ip: IpAddr) -> IpAddr {
+    if pod_ip.is_ipv4() { IpAddr::from([169, 254, 1, 1]) } else { IpAddr::from([0xfe80, 0, 0, 0, 0, 0, 0, 1]) }
 }
 
 /// XOR-folds an address to four bytes. Addresses that differ only within 32 consecutive bits stay distinct.
 pub fn folded(ip: IpAddr) -> [u8; 4] {
     let mut folded = [0; 4];
-    octets(ip).iter().enumerate().for_each(|(at, byte)| folded[at % 4] ^= byte);
+    for (at, byte) in octets(ip).iter().enumerate() {
+        folded[at % 4] ^= byte;
+    }
     folded
 }
 

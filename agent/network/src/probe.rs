@@ -115,8 +115,8 @@ fn search_mtu(mut passes: u32, mut most: u32, largest: impl Fn(&[u32]) -> Option
     passes
 }
 
-fn passes(once: &dyn Fn() -> io::Result<()>) -> bool {
-    (0..TRIES).any(|_| once().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |()| true))
+fn passes(attempt: &dyn Fn() -> io::Result<()>) -> bool {
+    (0..TRIES).any(|_| attempt().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |()| true))
 }
 
 /// Whether an address responds to ICMP or, failing that, to TCP.

@@ -86,8 +86,13 @@ pub struct Affinity {
 
 impl Affinity {
     /// The set's name.
-    pub fn clients(&self, of: &Endpoint) -> String {
-        format!("{}/{}/{}", ChainId::ClusterIp(self.key.clone()), of.ip.to_string().replace(':', "-"), of.port)
+    pub fn clients(&self, endpoint: &Endpoint) -> String {
+        format!(
+            "{}/{}/{}",
+            ChainId::ClusterIp(self.key.clone()),
+            endpoint.ip.to_string().replace(':', "-"),
+            endpoint.port
+        )
     }
 }
 
@@ -146,7 +151,9 @@ pub struct Program {
 fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
     match counts.get_mut(&key) {
         Some(count) if *count > 1 => *count -= 1,
-        _ => drop(counts.remove(&key)),
+        _ => {
+            counts.remove(&key);
+        }
     }
 }
 
@@ -164,7 +171,7 @@ impl Program {
             let port = port.as_ref();
             next.put(ChainId::ClusterIp(key.clone()), port.map(|port| inside(key, port)));
             next.put(ChainId::External(key.clone()), port.and_then(|port| outside(key, port, cluster)));
-            next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| guarded(key, port)));
+            next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| source_range_chain(key, port)));
             next.put(ChainId::ClusterWide(key.clone()), port.and_then(|port| cluster_wide(key, port)));
         }
 
@@ -244,11 +251,9 @@ impl Program {
                     self.claims.remove(element);
                 }
             }
-            before
-                .lines
-                .iter()
-                .flat_map(ChainRule::affinity_sets)
-                .for_each(|name| uncount(&mut self.affinity_sets, name));
+            for name in before.lines.iter().flat_map(ChainRule::affinity_sets) {
+                uncount(&mut self.affinity_sets, name);
+            }
             self.chains.remove(&id);
         }
 
@@ -259,10 +264,9 @@ impl Program {
                     claims.insert(at, id.clone());
                 }
             }
-            body.lines
-                .iter()
-                .flat_map(ChainRule::affinity_sets)
-                .for_each(|name| *self.affinity_sets.entry(name).or_default() += 1);
+            for name in body.lines.iter().flat_map(ChainRule::affinity_sets) {
+                *self.affinity_sets.entry(name).or_default() += 1;
+            }
             self.chains.insert(id, Arc::new(body));
         }
     }
@@ -308,7 +312,7 @@ fn cluster_wide(key: &PortKey, port: &ServicePort) -> Option<ChainBody> {
 }
 
 /// `None` if the port has no source range restriction.
-fn guarded(key: &PortKey, port: &ServicePort) -> Option<ChainBody> {
+fn source_range_chain(key: &PortKey, port: &ServicePort) -> Option<ChainBody> {
     let allowed = port.allowed.as_ref().filter(|_| !port.balancer_ips.is_empty())?;
     let elements = port.balancer_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let lines = allowed.iter().map(|range| ChainRule::From(*range, ChainId::External(key.clone())));

@@ -212,7 +212,7 @@ impl Inner {
         let mtu = self.routing.pod_mtu(&self.config);
         for (uid, pod) in self.desired.pods.iter_mut().filter(|(_, pod)| pod.is_open) {
             let Some(mut device) = pod.device.filter(|device| !is_connected(observed, *device, pod)) else { continue };
-            let what = format!("link to pod {}", pod.ips[0]);
+            let subject = format!("link to pod {}", pod.ips[0]);
             if !observed.links.contains_key(&device) {
                 // An exited pod has no namespace.
                 let Some(origin) = &pod.origin else { continue };
@@ -223,7 +223,7 @@ impl Inner {
                 match pods::connect(&mut self.rt, &wire) {
                     Ok(index) => device = *pod.device.insert(index),
                     Err(error) => {
-                        repairs.note(what, Err(error));
+                        repairs.note(subject, Err(error));
                         continue;
                     }
                 }
@@ -233,7 +233,7 @@ impl Inner {
                 .and_then(|()| pods::bring_up(&mut self.rt, device, &pod.ips))
                 .and_then(|()| pod.ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip)));
             if !outcome.as_ref().is_err_and(skiff_netlink::Error::is_not_found) {
-                repairs.note(what, outcome);
+                repairs.note(subject, outcome);
             }
         }
     }

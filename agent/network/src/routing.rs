@@ -115,7 +115,9 @@ impl Routing {
             if self.paths.get(&to) != Some(&path) {
                 let mtu = self.path_mtus.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, path));
                 match peers::open(rt, config, self.tunnel, to, path, mtu) {
-                    Ok(()) => drop(self.paths.insert(to, path)),
+                    Ok(()) => {
+                        self.paths.insert(to, path);
+                    }
                     failed => outcome = failed.with_context(|| format!("add route to {to}")),
                 }
             }

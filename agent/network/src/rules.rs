@@ -84,7 +84,9 @@ impl ServicePort {
             choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
         }
         // A list with no range in this family denies the entire family.
-        port.allowed.iter_mut().for_each(|all| all.retain(|range| family.has(range.base())));
+        if let Some(ranges) = &mut port.allowed {
+            ranges.retain(|range| family.has(range.base()));
+        }
         (!port.cluster_ips.is_empty()).then_some(port)
     }
 }
@@ -115,12 +117,12 @@ impl EndpointSet {
     /// Limits the endpoints per family, starting from an offset.
     fn limited(self, most: usize, offset: usize) -> EndpointSet {
         let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
-        let endpoints = [four, six].into_iter().flat_map(|mut all| {
-            if all.len() > most {
-                let first = offset % all.len();
-                all.rotate_left(first);
+        let endpoints = [four, six].into_iter().flat_map(|mut endpoints| {
+            if endpoints.len() > most {
+                let first = offset % endpoints.len();
+                endpoints.rotate_left(first);
             }
-            all.into_iter().take(most)
+            endpoints.into_iter().take(most)
         });
         EndpointSet { endpoints: endpoints.collect(), has_remote_endpoints: self.has_remote_endpoints }
     }
@@ -153,13 +155,13 @@ impl ProtectedAddresses {
     /// assigned it, which also permits this node's own address.
     fn permits(&self, ip: IpAddr, by_status: bool) -> bool {
         let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        let special = ip.is_loopback()
+        let is_special = ip.is_loopback()
             || ip.is_unspecified()
             || ip.is_multicast()
             || ip == IpAddr::from([255; 4])
             || is_link_local;
         let of_nodes = if by_status { &self.others } else { &self.addresses };
-        !special && !self.ranges.iter().any(|range| range.contains(ip)) && !of_nodes.contains(&ip)
+        !is_special && !self.ranges.iter().any(|range| range.contains(ip)) && !of_nodes.contains(&ip)
     }
 }
 
@@ -241,7 +243,7 @@ pub fn ports(
     let count = spec.ports.as_ref().map_or(0, Vec::len);
     let external = External::of(service, count, protected);
     let preserve_client_ip = spec.external_traffic_policy.as_deref() == Some("Local");
-    let inside_local = spec.internal_traffic_policy.as_deref() == Some("Local");
+    let is_internal_local = spec.internal_traffic_policy.as_deref() == Some("Local");
 
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let sticky =
@@ -278,9 +280,9 @@ pub fn ports(
             allowed: external.allowed.clone(),
             node_port: port.node_port.and_then(number),
             sticky,
-            inside: choice(inside_local),
+            inside: choice(is_internal_local),
             outside: choice(preserve_client_ip),
-            cluster_wide: (inside_local && preserve_client_ip).then(|| choice(false)),
+            cluster_wide: (is_internal_local && preserve_client_ip).then(|| choice(false)),
             preserve_client_ip,
         };
         Some((key, decided))
@@ -334,18 +336,19 @@ impl External {
         named.retain(|ip| protected.permits(*ip, false) && is_own(ip));
 
         // A proxy may terminate TLS or add the PROXY protocol, so clients in the cluster must not bypass it.
-        let given = balancer(service).filter(|given| given.ip_mode.as_deref() != Some("Proxy")).filter_map(|given| {
-            let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
-            let listed = given.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
-                let working = ports.iter().filter(|port| port.error.is_none());
-                working.filter_map(|port| Some((port.port, Protocol::from_name(Some(&port.protocol))?))).collect()
+        let balancer_ips =
+            balancer(service).filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy")).filter_map(|ingress| {
+                let ip = ingress.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
+                let listed = ingress.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
+                    let working = ports.iter().filter(|port| port.error.is_none());
+                    working.filter_map(|port| Some((port.port, Protocol::from_name(Some(&port.protocol))?))).collect()
+                });
+                Some((ip, listed))
             });
-            Some((ip, listed))
-        });
 
         let ranges = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
-        let allowed = ranges.and_then(allowed).map(|ranges| limited(ports, ranges));
-        External { named, balancer: limited(ports, given.collect()), allowed }
+        let allowed = ranges.and_then(parse_source_ranges).map(|ranges| limited(ports, ranges));
+        External { named, balancer: limited(ports, balancer_ips.collect()), allowed }
     }
 
     fn balancer_ips(&self, port: i32, protocol: Protocol) -> Vec<IpAddr> {
@@ -355,7 +358,7 @@ impl External {
 }
 
 /// Parses load balancer source ranges. `None` if there are none.
-fn allowed(ranges: &[String]) -> Option<Vec<Cidr>> {
+fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Cidr>> {
     (!ranges.is_empty()).then(|| ranges.iter().filter_map(|range| Cidr::lenient(range)).collect())
 }
 
@@ -365,8 +368,8 @@ pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &LocalNode
     // Older servers accepted any port here. The range check stops a Service from claiming arbitrary host ports.
     let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let all = endpoints.filter_map(|endpoint| candidate(endpoint, 0, here));
-    let ready = all
+    let candidates = endpoints.filter_map(|endpoint| candidate(endpoint, 0, here));
+    let ready = candidates
         .filter(|candidate| candidate.ready && candidate.distance == Distance::Node)
         .map(|candidate| candidate.at.ip);
     let (four, six): (BTreeSet<_>, BTreeSet<_>) = ready.partition(IpAddr::is_ipv4);
@@ -399,7 +402,7 @@ fn balancer(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
 
 /// The addresses in a load balancer's status.
 pub fn assigned_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    balancer(service).filter_map(|given| given.ip.as_ref()?.parse().ok())
+    balancer(service).filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
 }
 
 /// The load balancer addresses that a node may announce.
@@ -412,9 +415,9 @@ pub fn endpoints(port: &SpecPort, slices: &[Arc<EndpointSlice>]) -> Vec<Endpoint
     let Some(protocol) = Protocol::from_name(port.protocol.as_deref()) else { return Vec::new() };
     let name = port.name.clone().unwrap_or_default();
     let found = candidates(slices, &LocalNode::default(), |offered| offered == name).remove(&(name, protocol));
-    let all = choose(&found.unwrap_or_default(), false, Distance::Cluster).endpoints;
+    let endpoints = choose(&found.unwrap_or_default(), false, Distance::Cluster).endpoints;
     // A pod with two addresses is one endpoint.
-    let (four, six): (Vec<_>, Vec<_>) = all.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
+    let (four, six): (Vec<_>, Vec<_>) = endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
     if four.is_empty() { six } else { four }
 }
 
@@ -448,15 +451,16 @@ fn candidates(
     let total = slices.iter().map(entries).sum::<usize>().max(ENDPOINT_ENTRIES_MAX);
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-        let mut all: Vec<_> =
+        let mut candidates: Vec<_> =
             slice.endpoints.iter().flatten().filter_map(|endpoint| candidate(endpoint, 0, here)).collect();
-        all.sort_by_key(|candidate| (!candidate.ready, !candidate.serving, candidate.distance));
-        all.truncate((all.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
+        candidates.sort_by_key(|candidate| (!candidate.ready, !candidate.serving, candidate.distance));
+        candidates.truncate((candidates.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
         for offered in slice.ports.iter().flatten() {
             let name = offered.name.as_deref().unwrap_or_default();
             let usable = Protocol::from_name(offered.protocol.as_deref()).zip(offered.port.and_then(number));
             let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
-            let at_port = all.iter().map(|candidate| Candidate { at: Endpoint { port, ..candidate.at }, ..*candidate });
+            let at_port =
+                candidates.iter().map(|candidate| Candidate { at: Endpoint { port, ..candidate.at }, ..*candidate });
             found.entry((name.to_owned(), protocol)).or_default().extend(at_port);
         }
     }

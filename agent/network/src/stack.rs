@@ -157,7 +157,9 @@ impl FamilyStack {
     fn admit_open_pods(&mut self, desired: &DesiredNetwork) -> Result<()> {
         let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
         let mut batch = Batch::new(self.family, TABLE);
-        open.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
+        for (set, key) in open {
+            batch.add_elements(set, &[(key, Data::None)]);
+        }
 
         let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
         match nft.commit("admit the running pods", batch) {
@@ -225,9 +227,10 @@ impl FamilyStack {
     /// Serves the host ports whose address is on the loopback. The relay has a listener for each instead.
     pub fn sync_loopback(&mut self, desired: &DesiredNetwork) -> Result<()> {
         let family = self.family;
-        let all = self.pods(desired).flat_map(|(_, ip, pod)| pod.host_ports.iter().map(move |port| (ip, port.clone())));
+        let host_ports =
+            self.pods(desired).flat_map(|(_, ip, pod)| pod.host_ports.iter().map(move |port| (ip, port.clone())));
         let mut ports: Vec<_> =
-            all.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
+            host_ports.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
         ports.extend(desired.services.loopback_ports(family));
         if let Dataplane::Kernel { nft, .. } = &mut self.engine
             && self.loopback_ports.as_ref() != Some(&ports)
@@ -355,9 +358,9 @@ impl FamilyStack {
     }
 
     /// Commits an incremental change. A rejection means that another program changed the table, so it is rebuilt.
-    fn commit_or_rebuild(&mut self, what: &str, batch: Batch, desired: &DesiredNetwork) -> Result<()> {
+    fn commit_or_rebuild(&mut self, operation: &str, batch: Batch, desired: &DesiredNetwork) -> Result<()> {
         if let Dataplane::Kernel { nft, .. } = &mut self.engine
-            && let Err(error) = nft.commit(what, batch)
+            && let Err(error) = nft.commit(operation, batch)
         {
             self.rebuild_after(&error, desired)?;
         }
@@ -374,7 +377,7 @@ impl FamilyStack {
         self.programmed = None;
         let program = self.program(&Program::default(), desired);
         let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
-        let own = open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
+        let own_addresses = open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
 
         match &mut self.engine {
             Dataplane::Relay(relay) => relay.apply(&program)?,
@@ -387,7 +390,9 @@ impl FamilyStack {
                 if !self.plugins {
                     layout::reset_deleted_pods(&mut batch, self.ranges.pods);
                 }
-                own.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
+                for (set, key) in own_addresses {
+                    batch.add_elements(set, &[(key, Data::None)]);
+                }
                 change(&mut batch, &Program::default(), &program);
 
                 let table = Table::new(self.family, TABLE);

@@ -38,9 +38,9 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
     // With forwarding on, router advertisements are ignored unless `accept_ra` is 2, and the host would lose its
     // default route.
     for link in links.iter().filter(|link| pods::parse_label(link).is_none()) {
-        let of = |parameter: &str| format!("net/ipv6/conf/{}/{parameter}", link.name);
-        if is(&of("accept_ra"), "1") && is(&of("forwarding"), "0") {
-            set_parameter(&of("accept_ra"), "2")?;
+        let sysctl_path = |parameter: &str| format!("net/ipv6/conf/{}/{parameter}", link.name);
+        if is(&sysctl_path("accept_ra"), "1") && is(&sysctl_path("forwarding"), "0") {
+            set_parameter(&sysctl_path("accept_ra"), "2")?;
         }
     }
 

@@ -29,11 +29,12 @@ fn is_virtual(address: &Address) -> bool {
 
 /// Returns the device whose subnet has `ip`.
 fn device(rt: &mut Rt, ip: IpAddr) -> Result<u32> {
-    let mut own = rt.addresses()?;
-    own.retain(|address| address.ip != ip || !is_virtual(address));
-    ensure!(own.iter().all(|address| address.ip != ip), "it is already in use by this machine");
+    let mut local_addresses = rt.addresses()?;
+    local_addresses.retain(|address| address.ip != ip || !is_virtual(address));
+    ensure!(local_addresses.iter().all(|address| address.ip != ip), "it is already in use by this machine");
 
-    let mut subnets: Vec<_> = own.iter().map(|own| (Cidr::around(own.ip, own.prefix), own.index)).collect();
+    let mut subnets: Vec<_> =
+        local_addresses.iter().map(|address| (Cidr::around(address.ip, address.prefix), address.index)).collect();
     subnets.retain(|(subnet, _)| subnet.contains(ip));
     if subnets.is_empty() && ip.is_ipv6() {
         // DHCPv6 assigns single addresses, and only a route shows the subnet.

@@ -95,26 +95,27 @@ pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map {
         let at = port.host_ip.map(|ip| ip.to_string()).unwrap_or_default();
         json!({"hostPort": port.host_port, "containerPort": port.container_port, "protocol": port.protocol.as_str(), "hostIP": at})
     };
-    let mut all = Map::new();
-    all.insert("ipRanges".into(), ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect());
-    all.insert("portMappings".into(), options.host_ports.iter().map(port).collect());
+    let mut merged = Map::new();
+    merged.insert("ipRanges".into(), ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect());
+    merged.insert("portMappings".into(), options.host_ports.iter().map(port).collect());
     for (direction, bits) in [("ingress", options.ingress_bandwidth), ("egress", options.egress_bandwidth)] {
         let Some(bits) = bits else { continue };
-        let bandwidth = all.entry("bandwidth").or_insert(Value::Null);
+        let bandwidth = merged.entry("bandwidth").or_insert(Value::Null);
         bandwidth[format!("{direction}Rate")] = bits.into();
         // As on built-in links, the burst is 10 ms of traffic and at least one maximum-size packet.
         bandwidth[format!("{direction}Burst")] = (bits / 100).clamp(8 << 16, 1 << 31).into();
     }
-    all
+    merged
 }
 
 /// The pod's addresses in a result: the first of each family, in the order of the node's ranges.
 pub fn addresses(result: &Value, ranges: &[Cidr]) -> Vec<IpAddr> {
     let device = |ip: &Value| result["interfaces"].get(ip["interface"].as_u64()? as usize);
-    let all = result["ips"].as_array().into_iter().flatten();
-    let own = all.filter(|ip| device(ip).is_none_or(|device| device["name"] == crate::pods::INSIDE));
-    let own: Vec<IpAddr> = own.filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok()).collect();
-    ranges.iter().filter_map(|range| own.iter().copied().find(|ip| range.is_of_family(*ip))).collect()
+    let entries = result["ips"].as_array().into_iter().flatten();
+    let pod_entries = entries.filter(|ip| device(ip).is_none_or(|device| device["name"] == crate::pods::INSIDE));
+    let pod_ips: Vec<IpAddr> =
+        pod_entries.filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok()).collect();
+    ranges.iter().filter_map(|range| pod_ips.iter().copied().find(|ip| range.is_of_family(*ip))).collect()
 }
 
 #[cfg(test)]

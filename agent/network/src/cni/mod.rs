@@ -121,7 +121,7 @@ impl CniPlugins {
         self.delete(uid, held.as_ref()).await?;
         *held = None;
         drop(held);
-        self.namespaces.lock().await.retain(|of, slot| of != uid || Arc::strong_count(slot) > 1);
+        self.namespaces.lock().await.retain(|pod_uid, slot| pod_uid != uid || Arc::strong_count(slot) > 1);
         Ok(())
     }
 
@@ -156,7 +156,9 @@ impl CniPlugins {
             match self.call("DEL", plugin, &record, namespace).await {
                 // If ADD never succeeded, DEL is likely to fail too and must not block pod deletion.
                 Err(error) if record.result.is_none() => tracing::warn!(uid, "{error:#}"),
-                other => drop(other?),
+                other => {
+                    other?;
+                }
             }
         }
         std::fs::remove_file(self.file(uid)).context("remove the record of a pod's link")

@@ -51,7 +51,8 @@ impl NodeKeyPair {
 
     /// The signed public key that the node publishes.
     pub fn claim(&self, node: &str) -> String {
-        BASE64_STANDARD.encode([self.signer.public_key().as_ref(), self.signer.sign(&signed(node)).as_ref()].concat())
+        BASE64_STANDARD
+            .encode([self.signer.public_key().as_ref(), self.signer.sign(&message_to_sign(node)).as_ref()].concat())
     }
 }
 
@@ -59,12 +60,12 @@ impl NodeKeyPair {
 pub fn verified(claim: &str, node: &str) -> Option<Key> {
     let bytes = BASE64_STANDARD.decode(claim).ok()?;
     let (public, signature) = bytes.split_first_chunk::<32>()?;
-    UnparsedPublicKey::new(&ED25519, public).verify(&signed(node), signature).ok()?;
+    UnparsedPublicKey::new(&ED25519, public).verify(&message_to_sign(node), signature).ok()?;
     let point = CompressedEdwardsY(*public).decompress().filter(|point| !point.is_small_order())?;
     Some(point.to_montgomery().to_bytes())
 }
 
-fn signed(node: &str) -> Vec<u8> {
+fn message_to_sign(node: &str) -> Vec<u8> {
     format!("the WireGuard key of the Skiff node {node}").into_bytes()
 }
 

@@ -56,23 +56,23 @@ impl WireguardOverlay {
 
     pub fn set_peers(&mut self, config: &Config, peers: &[Peer], paths: &BTreeMap<Cidr, PeerPath>) -> Result<()> {
         let desired = remotes(config, peers, paths);
-        let (kernel, has) = match self {
-            WireguardOverlay::Kernel(kernel, has) => (kernel, has),
+        let (kernel, applied) = match self {
+            WireguardOverlay::Kernel(kernel, applied) => (kernel, applied),
             WireguardOverlay::Userspace(thread) => return thread.send_command(Command::Peers(desired)),
         };
 
-        let gone: Vec<_> = has.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
+        let gone: Vec<_> = applied.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
         // Add new peers first, so that a range always has a peer during key rotation.
         for (key, remote) in desired {
-            if has.get(&key).and_then(Option::as_ref) != Some(&remote) {
+            if applied.get(&key).and_then(Option::as_ref) != Some(&remote) {
                 kernel.set_peer(&key, Some(&remote))?;
-                has.insert(key, Some(remote));
+                applied.insert(key, Some(remote));
             }
         }
 
         for key in gone {
             kernel.set_peer(&key, None)?;
-            has.remove(&key);
+            applied.remove(&key);
         }
         Ok(())
     }
@@ -90,8 +90,8 @@ pub(crate) fn remove(rt: &mut Rt) -> Result<()> {
 /// Skips nodes without a key, and nodes with an address inside the cluster ranges, which would cause an encapsulation
 /// loop.
 fn remotes(config: &Config, peers: &[Peer], paths: &BTreeMap<Cidr, PeerPath>) -> BTreeMap<Key, Remote> {
-    let own = config.ranges.iter().flat_map(|ranges| [ranges.cluster, ranges.services]);
-    let inside: Vec<_> = own.chain(config.extra_cidrs.iter().copied()).collect();
+    let cluster_ranges = config.ranges.iter().flat_map(|ranges| [ranges.cluster, ranges.services]);
+    let inside: Vec<_> = cluster_ranges.chain(config.extra_cidrs.iter().copied()).collect();
     let remote = |peer: &Peer| {
         let allowed: Vec<_> = peer.pod_cidrs.iter().copied().filter(|to| paths.contains_key(to)).collect();
         let at = paths.get(allowed.first()?)?.node_ip();

@@ -23,7 +23,7 @@ const INDEXES: u32 = 1 << 24;
 /// The WireGuard sessions with all peers.
 #[derive(Default)]
 pub struct Sessions {
-    own: Option<LocalKey>,
+    local_key: Option<LocalKey>,
     remotes: BTreeMap<Key, Remote>,
     by_range: BTreeMap<Cidr, Key>,
     by_machine: BTreeSet<(IpAddr, Key)>,
@@ -71,8 +71,8 @@ impl Sessions {
     pub fn set_key(&mut self, private: Key) {
         let private = StaticSecret::from(private);
         let public = PublicKey::from(&private);
-        if self.own.as_ref().is_none_or(|own| own.public != public) {
-            self.own =
+        if self.local_key.as_ref().is_none_or(|local_key| local_key.public != public) {
+            self.local_key =
                 Some(LocalKey { private, public, limiter: Arc::new(RateLimiter::new(&public, HANDSHAKES_PER_SECOND)) });
             self.open.clear();
         }
@@ -88,11 +88,12 @@ impl Sessions {
     /// The session for a key, created if needed. `None` for an unknown key.
     fn session_for(&mut self, key: Key) -> Option<&mut Session> {
         if !self.open.contains_key(&key) {
-            let own = self.own.as_ref()?;
+            let local_key = self.local_key.as_ref()?;
             let remote = self.remotes.get(&key)?.clone();
             let mut indexes = (1..INDEXES).map(|step| (self.last_index + step) % INDEXES);
             let index = indexes.find(|index| !self.by_index.contains_key(index))?;
-            let noise = Tunn::new(own.private.clone(), key.into(), None, None, index, Some(own.limiter.clone()));
+            let noise =
+                Tunn::new(local_key.private.clone(), key.into(), None, None, index, Some(local_key.limiter.clone()));
             self.last_index = index;
             self.by_index.insert(index, key);
             self.open.insert(key, Session { noise, remote, index, initiated_at: None });
@@ -154,10 +155,12 @@ impl Sessions {
 
     /// The key of the peer that a datagram claims to be from.
     fn sender(&self, socket: &UdpSocket, from: SocketAddr, datagram: &[u8], buffer: &mut [u8]) -> Option<Key> {
-        let own = self.own.as_ref()?;
-        let index = match own.limiter.verify_packet(Some(from.ip()), datagram, buffer) {
+        let local_key = self.local_key.as_ref()?;
+        let index = match local_key.limiter.verify_packet(Some(from.ip()), datagram, buffer) {
             Ok(Packet::HandshakeInit(first)) => {
-                return Some(parse_handshake_anon(&own.private, &own.public, &first).ok()?.peer_static_public);
+                return Some(
+                    parse_handshake_anon(&local_key.private, &local_key.public, &first).ok()?.peer_static_public,
+                );
             }
             Ok(Packet::HandshakeResponse(response)) => response.receiver_idx,
             Ok(Packet::PacketCookieReply(cookie)) => cookie.receiver_idx,
@@ -170,7 +173,9 @@ impl Sessions {
 
     /// Runs the protocol timers and removes expired sessions.
     pub fn tick(&mut self, socket: &UdpSocket, buffer: &mut [u8]) {
-        self.own.iter().for_each(|own| own.limiter.reset_count());
+        if let Some(local_key) = &self.local_key {
+            local_key.limiter.reset_count();
+        }
         self.open.retain(|_, session| {
             let due = session.noise.update_timers(buffer);
             session.send(socket, due);

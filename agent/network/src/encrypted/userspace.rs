@@ -86,9 +86,9 @@ fn run_loop(
     let mut buffer = vec![0; 2 * PACKET_BYTES_MAX];
     let mut ticked = Instant::now();
     loop {
-        let mut all = [wakeup.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        let _ = poll(&mut all, TICK_MS);
-        if all[0].any() == Some(true) && matches!(wakeup.read(&mut packet), Ok(0)) {
+        let mut poll_fds = [wakeup.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let _ = poll(&mut poll_fds, TICK_MS);
+        if poll_fds[0].any() == Some(true) && matches!(wakeup.read(&mut packet), Ok(0)) {
             return;
         }
 

@@ -39,10 +39,9 @@ impl TrustedZone {
         if self.verified.as_ref() != Some(&wanted) {
             let outcome = self.apply(&wanted, is_recorded);
             self.verified = outcome.is_ok().then_some(wanted);
-            outcome
-                .transpose()
-                .into_iter()
-                .for_each(|outcome| repairs.note("firewalld's trusted zone".into(), outcome));
+            if let Some(outcome) = outcome.transpose() {
+                repairs.note("firewalld's trusted zone".into(), outcome);
+            }
         }
     }
 

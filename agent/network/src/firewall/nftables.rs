@@ -78,7 +78,9 @@ fn place(nft: &mut Nft, chain: &FilterChain, rules: &[Rule], before: Option<u64>
     let FilterChain { table, name, .. } = chain;
     let mut commit = |condition: Vec<Expr>| {
         let mut batch = Batch::new(table.family, &table.name);
-        rules.iter().filter(|rule| role(rule) == Role::Ours).for_each(|rule| batch.delete_rule(name, rule.handle));
+        for rule in rules.iter().filter(|rule| role(rule) == Role::Ours) {
+            batch.delete_rule(name, rule.handle);
+        }
         batch.insert_rule(name, before, &[condition, vec![Expr::Verdict(Verdict::Accept)]].concat(), COMMENT);
         nft.commit("add an accept rule", batch)
     };

@@ -61,10 +61,10 @@ impl Peers {
     }
 
     /// Merges all blocks into one value, so that they do not multiply with ports.
-    pub fn joined(all: impl IntoIterator<Item = Peers>) -> Vec<Peers> {
+    pub fn joined(peers: impl IntoIterator<Item = Peers>) -> Vec<Peers> {
         let mut blocks = Vec::new();
         let mut others = Vec::new();
-        for peers in all {
+        for peers in peers {
             match peers {
                 Peers::Blocks(intervals) => blocks.extend(intervals),
                 peers => others.push(peers),
@@ -97,10 +97,13 @@ impl AllowList {
         let others = others.into_iter().flat_map(|(peers, ports)| {
             joined(ports).into_iter().map(move |ports| AllowRule { peers: peers.clone(), ports })
         });
-        let blocks = blocks.into_iter().map(|(ports, all)| (ports, merged(all))).filter(|(_, all)| !all.is_empty());
+        let blocks = blocks
+            .into_iter()
+            .map(|(ports, intervals)| (ports, merged(intervals)))
+            .filter(|(_, intervals)| !intervals.is_empty());
         let full_range = [(0, u128::MAX)];
-        let blocks = blocks.map(|(ports, all)| AllowRule {
-            peers: if all == full_range { Peers::Any } else { Peers::Blocks(all) },
+        let blocks = blocks.map(|(ports, intervals)| AllowRule {
+            peers: if intervals == full_range { Peers::Any } else { Peers::Blocks(intervals) },
             ports,
         });
 
@@ -117,11 +120,11 @@ impl AllowList {
 
     /// The number of address and port intervals in the rules.
     pub fn elements(&self) -> usize {
-        let of = |line: &AllowRule| {
-            let blocks = if let Peers::Blocks(all) = &line.peers { all.len() } else { 0 };
-            blocks + if let Ports::Numbers(_, all) = &line.ports { all.len() } else { 0 }
+        let size = |line: &AllowRule| {
+            let blocks = if let Peers::Blocks(intervals) = &line.peers { intervals.len() } else { 0 };
+            blocks + if let Ports::Numbers(_, intervals) = &line.ports { intervals.len() } else { 0 }
         };
-        self.lines.iter().map(of).sum()
+        self.lines.iter().map(size).sum()
     }
 
     /// The referenced groups, and whether their ports are used.
@@ -135,17 +138,19 @@ impl AllowList {
 }
 
 /// Merges ports into as few values as possible.
-pub fn joined(all: Vec<Ports>) -> Vec<Ports> {
+pub fn joined(ports: Vec<Ports>) -> Vec<Ports> {
     let mut numbers = BTreeMap::<Protocol, Vec<Interval>>::new();
     let mut named = BTreeSet::new();
-    for ports in all {
+    for ports in ports {
         match ports {
             Ports::All => return vec![Ports::All],
             Ports::Numbers(protocol, intervals) => numbers.entry(protocol).or_default().extend(intervals),
-            Ports::Named(..) => drop(named.insert(ports)),
+            Ports::Named(..) => {
+                named.insert(ports);
+            }
         }
     }
-    numbers.into_iter().map(|(protocol, all)| Ports::Numbers(protocol, merged(all))).chain(named).collect()
+    numbers.into_iter().map(|(protocol, intervals)| Ports::Numbers(protocol, merged(intervals))).chain(named).collect()
 }
 
 #[cfg(test)]

@@ -16,15 +16,15 @@ pub fn number(ip: IpAddr) -> u128 {
 }
 
 /// The IPv4 part of an interval, or the rest.
-pub fn of_family(all: Interval, is_ipv4: bool) -> Vec<Interval> {
-    if is_ipv4 { merged(vec![(all.0.max(IPV4.0), all.1.min(IPV4.1))]) } else { without(all, vec![IPV4]) }
+pub fn of_family(interval: Interval, is_ipv4: bool) -> Vec<Interval> {
+    if is_ipv4 { merged(vec![(interval.0.max(IPV4.0), interval.1.min(IPV4.1))]) } else { without(interval, vec![IPV4]) }
 }
 
 /// Sorts and merges overlapping or adjacent intervals.
-pub fn merged(mut all: Vec<Interval>) -> Vec<Interval> {
-    all.sort_unstable();
-    let mut merged: Vec<Interval> = Vec::with_capacity(all.len());
-    for (first, last) in all.into_iter().filter(|(first, last)| first <= last) {
+pub fn merged(mut intervals: Vec<Interval>) -> Vec<Interval> {
+    intervals.sort_unstable();
+    let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
+    for (first, last) in intervals.into_iter().filter(|(first, last)| first <= last) {
         match merged.last_mut() {
             Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
             _ => merged.push((first, last)),

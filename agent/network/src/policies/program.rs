@@ -96,8 +96,12 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     change_elements(batch, from, to);
 
     let dead: Vec<_> = from.chains.keys().filter(|name| !to.chains.contains_key(*name)).collect();
-    dead.iter().for_each(|name| batch.flush_chain(name));
-    dead.iter().for_each(|name| batch.delete_chain(name));
+    for name in &dead {
+        batch.flush_chain(name);
+    }
+    for name in &dead {
+        batch.delete_chain(name);
+    }
     for (name, _) in from.groups.keys().filter(|group| !to.groups.contains_key(*group)) {
         batch.delete_map(&table::group_name(name));
     }
@@ -122,14 +126,14 @@ fn change_group(batch: &mut Batch, name: &str, with_ports: bool, from: &Members,
 
 fn change_elements(batch: &mut Batch, from: &Program, to: &Program) {
     for map in [FROM_PODS, TO_PODS] {
-        let of = |all: &'_ Program, other: &Program| -> Vec<(Vec<u8>, Data)> {
-            let own = all.elements.iter().filter(|((of, _), _)| *of == map);
-            let differ = own.filter(|(element, chain)| other.elements.get(*element) != Some(chain));
+        let only_in = |program: &'_ Program, other: &Program| -> Vec<(Vec<u8>, Data)> {
+            let elements = program.elements.iter().filter(|((map_name, _), _)| *map_name == map);
+            let differ = elements.filter(|(element, chain)| other.elements.get(*element) != Some(chain));
             differ.map(|((_, key), chain)| (key.clone(), table::jump_to(chain))).collect()
         };
-        let gone: Vec<_> = of(from, to).into_iter().map(|(key, _)| key).collect();
+        let gone: Vec<_> = only_in(from, to).into_iter().map(|(key, _)| key).collect();
         batch.delete_elements(map, &gone);
-        batch.add_elements(map, &of(to, from));
+        batch.add_elements(map, &only_in(to, from));
     }
     let gone: Vec<_> = from.selves.difference(&to.selves).cloned().collect();
     let fresh: Vec<_> = to.selves.difference(&from.selves).map(|key| (key.clone(), Data::None)).collect();

@@ -52,7 +52,9 @@ impl Policies {
                 drop(self.pods.insert(uid.to_owned(), isolation));
             }
             Some(_) => {}
-            None => drop(self.pods.remove(uid)),
+            None => {
+                self.pods.remove(uid);
+            }
         }
     }
 
@@ -64,13 +66,21 @@ impl Policies {
         }
         for member in before.difference(after) {
             match members.get(member).copied() {
-                Some(parts) if parts > 1 => drop(members.insert(*member, parts - 1)),
-                _ => drop(members.remove(member)),
+                Some(parts) if parts > 1 => {
+                    members.insert(*member, parts - 1);
+                }
+                _ => {
+                    members.remove(member);
+                }
             }
         }
         match members.is_empty() {
-            true => drop(self.groups.remove(name)),
-            false => drop(self.groups.insert(name.to_owned(), members)),
+            true => {
+                self.groups.remove(name);
+            }
+            false => {
+                self.groups.insert(name.to_owned(), members);
+            }
         }
     }
 

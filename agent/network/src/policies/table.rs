@@ -109,10 +109,11 @@ fn peers(batch: &mut Batch, direction: Direction, peers: &Peers) -> Option<Vec<E
     match peers {
         Peers::Any => Some(Vec::new()),
         Peers::Group(name) => Some(vec![other_end, Expr::InSet(group_name(name), REG_1)]),
-        Peers::Blocks(all) => {
+        Peers::Blocks(intervals) => {
             let family = batch.family();
-            let all: Vec<_> = all.iter().flat_map(|block| of_family(*block, family == Family::Ipv4)).collect();
-            (!all.is_empty()).then(|| vec![other_end, in_intervals(batch, family.address(), &all)])
+            let intervals: Vec<_> =
+                intervals.iter().flat_map(|block| of_family(*block, family == Family::Ipv4)).collect();
+            (!intervals.is_empty()).then(|| vec![other_end, in_intervals(batch, family.address(), &intervals)])
         }
     }
 }
@@ -122,8 +123,8 @@ fn ports(batch: &mut Batch, ports: &Ports) -> Vec<Expr> {
     let mut rule = vec![Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
     match ports {
         Ports::All => {}
-        Ports::Numbers(_, all) => {
-            rule.extend([Expr::Load(Load::DestinationPort, REG_1), in_intervals(batch, (PORT.0, 2), all)]);
+        Ports::Numbers(_, intervals) => {
+            rule.extend([Expr::Load(Load::DestinationPort, REG_1), in_intervals(batch, (PORT.0, 2), intervals)]);
         }
         Ports::Named(_, group) => rule.extend([
             Expr::Load(Load::Destination, REG[0]),
@@ -135,12 +136,12 @@ fn ports(batch: &mut Batch, ports: &Ports) -> Vec<Expr> {
 }
 
 /// Matches if the first register is in one of the intervals.
-fn in_intervals(batch: &mut Batch, key: (u32, u32), all: &[Interval]) -> Expr {
+fn in_intervals(batch: &mut Batch, key: (u32, u32), intervals: &[Interval]) -> Expr {
     let bytes = |number: u128| number.to_be_bytes()[16 - key.1 as usize..].to_vec();
-    match all {
-        [(only, last)] if only == last => Expr::Equal(REG_1, bytes(*only)),
+    match intervals {
+        [(first, last)] if first == last => Expr::Equal(REG_1, bytes(*first)),
         _ => {
-            let ranges: Vec<_> = all.iter().map(|(first, last)| (bytes(*first), bytes(*last))).collect();
+            let ranges: Vec<_> = intervals.iter().map(|(first, last)| (bytes(*first), bytes(*last))).collect();
             Expr::InAnonymous { set: batch.add_anonymous_ranges(key, &ranges), from: REG_1 }
         }
     }

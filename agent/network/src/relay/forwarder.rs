@@ -36,8 +36,8 @@ pub struct Forwarder {
 impl Forwarder {
     /// Each address is a source of its own, because a node's pods share a /64.
     fn permit(&self, from: SocketAddr) -> Option<[Slot; 2]> {
-        let [own, shared] = &self.limits;
-        Some([own.try_acquire(from.ip())?, shared.try_acquire(from.ip())?])
+        let [own_limit, shared] = &self.limits;
+        Some([own_limit.try_acquire(from.ip())?, shared.try_acquire(from.ip())?])
     }
 
     /// Accepts TCP connections, which outlive this task.

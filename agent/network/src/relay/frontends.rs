@@ -30,7 +30,7 @@ impl Frontends {
             let (ip, port) = address_and_port(element);
             for line in program.chains.get(id).iter().flat_map(|body| &body.lines) {
                 let ip = match line {
-                    ChainRule::Host(own, _) => *own,
+                    ChainRule::Host(host_ip, _) => *host_ip,
                     // A port without a listener already rejects connections.
                     ChainRule::Reject | ChainRule::Mark => continue,
                     _ => ip,
@@ -68,18 +68,19 @@ impl Frontends {
     /// The endpoint for a frontend's `turn`th connection. Affinity uses rendezvous hashing, so it survives the removal
     /// of other endpoints.
     pub fn choose(&self, frontend: Frontend, client: IpAddr, turn: usize) -> Option<Endpoint> {
-        let (all, is_sticky) = self.endpoints(frontend, client)?;
+        let (endpoints, is_sticky) = self.endpoints(frontend, client)?;
         match is_sticky {
-            true => {
-                all.iter().max_by_key(|to| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, to))).copied()
-            }
-            false => all.get(turn.checked_rem(all.len())?).copied(),
+            true => endpoints
+                .iter()
+                .max_by_key(|to| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, to)))
+                .copied(),
+            false => endpoints.get(turn.checked_rem(endpoints.len())?).copied(),
         }
     }
 
     /// Whether an endpoint is still valid for a client.
     pub fn allows(&self, frontend: Frontend, client: IpAddr, to: Endpoint) -> bool {
-        self.endpoints(frontend, client).is_some_and(|(all, _)| all.contains(&to))
+        self.endpoints(frontend, client).is_some_and(|(endpoints, _)| endpoints.contains(&to))
     }
 }
 

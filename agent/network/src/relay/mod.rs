@@ -41,7 +41,7 @@ pub struct Relay {
     node_ip: IpAddr,
     dns_ip: Option<IpAddr>,
     node: Side,
-    own: Side,
+    own_side: Side,
     assigned: BTreeSet<IpAddr>,
     frontends: watch::Sender<Frontends>,
     /// `None` if binding failed, which has been logged.
@@ -80,10 +80,10 @@ impl Relay {
         rt.add_veth(VethEnd { name, mac: Some(NODE_MAC), namespace: None }, far, MTU, "")?;
 
         let node = Side::up(netns::current()?, name)?;
-        let mut own = Side::up(namespace, name)?;
+        let mut side = Side::up(namespace, name)?;
         // A device that loses its last address loses its routes.
-        own.rt.add_address(Address::host(own.device, IpAddr::from([169, 254, 1, 2]), libc::RT_SCOPE_LINK))?;
-        pods::add_default_route(&mut own.rt, own.device, node_ip)?;
+        side.rt.add_address(Address::host(side.device, IpAddr::from([169, 254, 1, 2]), libc::RT_SCOPE_LINK))?;
+        pods::add_default_route(&mut side.rt, side.device, node_ip)?;
 
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
@@ -92,7 +92,7 @@ impl Relay {
             node_ip,
             dns_ip,
             node,
-            own,
+            own_side: side,
             assigned,
             frontends,
             open,
@@ -134,18 +134,18 @@ impl Relay {
     /// Routes exactly these addresses to the relay.
     fn assign_ips(&mut self, ips: BTreeSet<IpAddr>) -> Result<()> {
         let node = &mut self.node;
-        let own = &mut self.own;
+        let side = &mut self.own_side;
         for &ip in ips.symmetric_difference(&self.assigned) {
-            let address = Address::host(own.device, ip, libc::RT_SCOPE_UNIVERSE);
+            let address = Address::host(side.device, ip, libc::RT_SCOPE_UNIVERSE);
             let route = Route { source: Some(self.node_ip), ..Route::direct(Cidr::host(ip), node.device, PROTOCOL) };
             if ips.contains(&ip) {
-                own.rt.add_address(address)?;
+                side.rt.add_address(address)?;
                 node.rt.add_neighbour(node.device, ip, MAC)?;
                 node.rt.add_route(&route)?;
             } else {
                 node.rt.delete_route(&route)?;
                 node.rt.delete_neighbour(node.device, ip)?;
-                own.rt.delete_address(address)?;
+                side.rt.delete_address(address)?;
             }
         }
         self.assigned = ips;
@@ -153,7 +153,7 @@ impl Relay {
     }
 
     fn spawn_listener(&self, frontend: Frontend, chain: &ChainId) -> Result<JoinHandle<()>> {
-        let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.own } else { &self.node };
+        let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.own_side } else { &self.node };
         let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(frontend, kind))??);
         let forwarder = Forwarder {
             frontend,
@@ -179,7 +179,9 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
