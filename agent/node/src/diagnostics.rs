@@ -120,13 +120,13 @@ fn faults(readings: &HostReadings) -> Vec<String> {
         (readings.files, "the data directory's inode table", "remove small files, or pods will be evicted"),
     ];
 
-    let full = usages.into_iter().filter_map(|((used, all), what, advice)| {
-        let percent = used.saturating_mul(100).checked_div(all).filter(|percent| *percent >= 90)?;
-        Some(format!("{what} is {percent} % full: {advice}"))
+    let full = usages.into_iter().filter_map(|((used, total), resource, advice)| {
+        let percent = used.saturating_mul(100).checked_div(total).filter(|percent| *percent >= 90)?;
+        Some(format!("{resource} is {percent} % full: {advice}"))
     });
     let absent = ["cpu", "memory", "pids"]
         .into_iter()
-        .filter(|name| !readings.controllers.split([' ', ',', '\n']).any(|has| has == *name));
+        .filter(|name| !readings.controllers.split([' ', ',', '\n']).any(|controller| controller == *name));
     let absent = absent.map(|name| {
         format!(
             "the {name} cgroup controller is missing, so its limits are not enforced: boot with cgroup_enable={name}"

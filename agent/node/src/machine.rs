@@ -116,7 +116,7 @@ impl Machine {
 
         let disk =
             nix::sys::statvfs::statvfs(dir).map_or(0, |stats| stats.blocks() as i64 * stats.fragment_size() as i64);
-        let cpu_millis = std::thread::available_parallelism().map_or(1, |n| n.get() as i64) * 1000;
+        let cpu_millis = std::thread::available_parallelism().map_or(1, |count| count.get() as i64) * 1000;
         let memory_bytes = kib.unwrap_or(0) * 1024;
         let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
         let mut allocatable = pressure.allocatable(capacity);
@@ -154,8 +154,8 @@ impl Machine {
     }
 
     fn addresses(&self) -> Value {
-        let own = self.addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip}));
-        own.chain([json!({"type": "Hostname", "address": self.node})]).collect()
+        let internal_ips = self.addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip}));
+        internal_ips.chain([json!({"type": "Hostname", "address": self.node})]).collect()
     }
 
     /// The node's name.
@@ -200,16 +200,16 @@ impl Machine {
 
         let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
-            let mut all = json!({
+            let mut resources = json!({
                 "cpu": cpu, "memory": format!("{}Ki", memory_bytes / 1024),
                 "ephemeral-storage": format!("{}Ki", disk_bytes / 1024), "pods": self.max_pods.to_string(),
                 "hugepages-1Gi": "0", "hugepages-2Mi": "0",
             });
             let text = |bytes: u64| Quantity::from_units(bytes as i64, Format::Binary).to_string();
             for (size, bytes) in &self.huge_pages {
-                all[format!("hugepages-{}", text(*size))] = text(*bytes).into();
+                resources[format!("hugepages-{}", text(*size))] = text(*bytes).into();
             }
-            all
+            resources
         };
 
         let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
@@ -227,8 +227,8 @@ impl Machine {
             "daemonEndpoints": {"kubeletEndpoint": {"Port": state.kubelet_port}},
         });
 
-        for (resource, [all, healthy]) in &state.devices {
-            status["capacity"][resource] = all.to_string().into();
+        for (resource, [total, healthy]) in &state.devices {
+            status["capacity"][resource] = total.to_string().into();
             status["allocatable"][resource] = healthy.to_string().into();
         }
         if let Some(images) = &state.images {
@@ -238,15 +238,15 @@ impl Machine {
     }
 }
 
-/// Returns the `given` addresses, or else the source address for the first routable server.
-pub fn addresses(given: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
-    match given {
+/// Returns the `configured` addresses, or else the source address for the first routable server.
+pub fn addresses(configured: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
+    match configured {
         [] => {
             let mut found = servers.iter().map(|server| address_towards(server));
             let first = found.next().context("no server is known")?;
             Ok(vec![first.or_else(|error| found.find_map(Result::ok).ok_or(error))?])
         }
-        [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(given.to_vec()),
+        [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(configured.to_vec()),
         _ => anyhow::bail!("--node-ip takes at most one IPv4 and one IPv6 address"),
     }
 }

@@ -14,7 +14,9 @@ pub static SERVER_RENEW_ERRORS: Counter =
     Counter::new("kubelet_server_expiration_renew_errors", "Failed renewals of the kubelet API's certificate");
 
 pub fn render() -> String {
-    [&CLIENT_RENEW_ERRORS, &SERVER_RENEW_ERRORS].into_iter().for_each(|errors| errors.add(&[], 0));
+    for errors in [&CLIENT_RENEW_ERRORS, &SERVER_RENEW_ERRORS] {
+        errors.add(&[], 0);
+    }
     [&REQUESTS, &CLIENT_RENEW_ERRORS, &SERVER_RENEW_ERRORS].map(Counter::render).concat()
         + &[&REQUEST_DURATIONS, &RULE_SYNCS].map(Durations::render).concat()
 }

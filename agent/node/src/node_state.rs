@@ -185,20 +185,19 @@ impl AppliedState<'_> {
 
 /// Returns the cluster's pod and Service CIDRs.
 fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
-    [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().flat_map(|all| Cidr::list(all)).flatten().collect()
+    [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().flat_map(|cidrs| Cidr::list(cidrs)).flatten().collect()
 }
 
 /// Applies changed cluster CIDRs and returns true if it did. CIDRs that do not cover this node's pod CIDR are ignored.
 async fn update_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
     let Some(cluster_cidr) = link.changed_ranges(welcome) else { return Ok(false) };
-    let all = Cidr::list(&cluster_cidr)?;
-    if !Cidr::list(&welcome.pod_cidr)?
-        .iter()
-        .all(|own| all.iter().any(|range| range.contains(own.base()) && range.contains(own.last())))
-    {
+    let cluster_ranges = Cidr::list(&cluster_cidr)?;
+    if !Cidr::list(&welcome.pod_cidr)?.iter().all(|pod_range| {
+        cluster_ranges.iter().any(|range| range.contains(pod_range.base()) && range.contains(pod_range.last()))
+    }) {
         return Ok(false);
     }
-    network.set_ranges(all).await?;
+    network.set_ranges(cluster_ranges).await?;
     tracing::info!("the cluster's pod CIDRs are now {cluster_cidr}");
     welcome.cluster_cidr = cluster_cidr;
     link.save_welcome(welcome).unwrap_or_else(|error| tracing::warn!("could not store the cluster's CIDRs: {error}"));

@@ -54,12 +54,16 @@ fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, settle:
     match T::decode(&object.json) {
         Ok(mut now) => {
             let before = table.get(&key);
-            before.iter().for_each(|before| settle(before, &mut now));
+            if let Some(before) = &before {
+                settle(before, &mut now);
+            }
             if before.is_none_or(|before| **before != now) {
                 table.insert(key, Arc::new(now));
             }
         }
-        Err(e) => tracing::error!("cannot decode {} {}/{}: {e}", object.resource, object.namespace, object.name),
+        Err(error) => {
+            tracing::error!("cannot decode {} {}/{}: {error}", object.resource, object.namespace, object.name)
+        }
     }
 }
 
@@ -80,7 +84,9 @@ fn retain_listed<T>(table: &mut ObjectMap<T>, resource: &str, objects: &[Object]
     let named: BTreeSet<_> = named.map(|object| (object.namespace.as_str(), object.name.as_str())).collect();
     let gone: Vec<Key> =
         table.keys().filter(|(namespace, name)| !named.contains(&(namespace, name))).cloned().collect();
-    gone.iter().for_each(|key| table.remove(key));
+    for key in &gone {
+        table.remove(key);
+    }
 }
 
 /// The service to which a slice belongs.
@@ -187,7 +193,7 @@ impl Tables {
     /// The slices of a service, in order of name.
     pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
         let from = self.slices_of.range((service.clone(), String::new())..);
-        let names = from.take_while(|(of, _)| of == service).map(|(_, name)| name);
+        let names = from.take_while(|(owner, _)| owner == service).map(|(_, name)| name);
         names.filter_map(|name| self.slices.get(&(service.0.clone(), name.clone())).cloned()).collect()
     }
 

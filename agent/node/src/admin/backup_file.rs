@@ -14,16 +14,16 @@ impl FileCopy {
     /// Also removes what an earlier agent has left in `scratch`.
     pub fn create(scratch: &Path) -> io::Result<FileCopy> {
         let copies = scratch.join("copies");
-        let own = format!("{}-", std::process::id());
+        let own_prefix = format!("{}-", std::process::id());
         private::dir(&copies)?;
         for entry in fs::read_dir(&copies)? {
             let entry = entry?;
-            if !entry.file_name().to_string_lossy().starts_with(&own) {
+            if !entry.file_name().to_string_lossy().starts_with(&own_prefix) {
                 skiff_tree::remove_dir_all(entry.path())?;
             }
         }
 
-        let dir = copies.join(format!("{own}{:08x}", rand::random::<u32>()));
+        let dir = copies.join(format!("{own_prefix}{:08x}", rand::random::<u32>()));
         private::dir(&dir).map(|()| FileCopy(dir))
     }
 

@@ -55,7 +55,9 @@ fn pids(pod: &PodSnapshot, container: &str) -> Vec<i32> {
 fn is_replaced(source: &Path, target: &str, pids: &[i32]) -> bool {
     let on_node = source.metadata().map(|found| (found.dev(), found.ino()));
     let inspect = |pid: &i32| {
-        mounted(*pid, target).inspect_err(|error| tracing::debug!(pid, "cannot inspect {target}: {error}")).ok()
+        device_and_inode(*pid, target)
+            .inspect_err(|error| tracing::debug!(pid, "cannot inspect {target}: {error}"))
+            .ok()
     };
 
     let mut in_container = pids.iter().filter_map(inspect).peekable();
@@ -63,11 +65,11 @@ fn is_replaced(source: &Path, target: &str, pids: &[i32]) -> bool {
 }
 
 /// The device and the inode that a process has at a path.
-fn mounted(pid: i32, target: &str) -> io::Result<(u64, u64)> {
+fn device_and_inode(pid: i32, target: &str) -> io::Result<(u64, u64)> {
     let root = File::open(format!("/proc/{pid}/root"))?;
     let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-    let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(resolve);
+    let open_how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(resolve);
 
-    let found = File::from(openat2(&root, target, how)?).metadata()?;
+    let found = File::from(openat2(&root, target, open_how)?).metadata()?;
     Ok((found.dev(), found.ino()))
 }

@@ -24,7 +24,10 @@ pub fn routes(storage: Arc<NodeStorage>, moves: Arc<VolumeMoves>) -> Router {
         .route("/storage/clock", post(clock))
         .route("/storage/sync", post(async |storage: Storage, Json(request)| respond(storage.sync(request))))
         .route("/storage/observe", post(async |storage: Storage| respond(storage.observe().await)))
-        .route("/storage/command", post(async |storage: Storage, Json(all)| respond(storage.command(all).await)))
+        .route(
+            "/storage/command",
+            post(async |storage: Storage, Json(commands)| respond(storage.command(commands).await)),
+        )
         .route("/storage/mark-down", post(mark_down))
         .route(
             "/storage/revoke",

@@ -35,10 +35,10 @@ impl Client {
     pub async fn spawn(runtime: skiff_runtime::Runtime, dir: &Path, config: &str) -> anyhow::Result<Client> {
         let program = tokio::task::spawn_blocking(move || runtime.program_copy()).await??;
         let _ = std::fs::remove_file(dir.join(protocol::LOG_FILE));
-        let (stream, theirs) = UnixStream::pair()?;
+        let (stream, child_end) = UnixStream::pair()?;
         let mut command = tokio::process::Command::new(program);
         command.arg0(protocol::PROGRAM).arg(std::path::absolute(dir)?).env(protocol::CONFIG_VARIABLE, config);
-        command.current_dir("/").stdin(OwnedFd::from(theirs.into_std()?)).stdout(Stdio::null());
+        command.current_dir("/").stdin(OwnedFd::from(child_end.into_std()?)).stdout(Stdio::null());
         let mut child = command.spawn().context("starting it")?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
         tokio::spawn(async move { child.wait().await });

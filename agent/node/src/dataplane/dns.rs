@@ -40,7 +40,8 @@ impl Dns {
         let ip = config.dns_ip;
         let address = udp.local_addr()?;
         let redirect = if address.port() == DNS_PORT {
-            let _ = DnsRedirect::remove(ip).inspect_err(|e| tracing::warn!("cannot remove the DNS redirect: {e:#}"));
+            let _ = DnsRedirect::remove(ip)
+                .inspect_err(|error| tracing::warn!("cannot remove the DNS redirect: {error:#}"));
             None
         } else {
             let redirect = DnsRedirect::install(address).context("port 53 is taken and cannot be redirected")?;
@@ -78,10 +79,10 @@ impl Dns {
 }
 
 /// The resolvers of `--dns-upstream`, and the host's unless one of those covers all domains.
-fn upstreams(configured: &[Upstream], own: IpAddr) -> Vec<Upstream> {
+fn upstreams(configured: &[Upstream], own_ip: IpAddr) -> Vec<Upstream> {
     let mut upstreams = configured.to_vec();
     if !configured.iter().any(Upstream::is_default) {
-        upstreams.extend(skiff_dns::host_upstreams(Some(own)).into_iter().map(Upstream::from));
+        upstreams.extend(skiff_dns::host_upstreams(Some(own_ip)).into_iter().map(Upstream::from));
     }
     upstreams
 }

@@ -266,7 +266,9 @@ fn watch_lock(dir: &Path) -> io::Result<AsyncFd<File>> {
 /// Completes when the file is modified or deleted: inotify always reports the end of a watch.
 async fn lock_changed(watch: Option<&AsyncFd<File>>) {
     match watch {
-        Some(watch) => drop(watch.async_io(Interest::READABLE, |mut file| file.read(&mut [0; 1024])).await),
+        Some(watch) => {
+            let _ = watch.async_io(Interest::READABLE, |mut file| file.read(&mut [0; 1024])).await;
+        }
         None => std::future::pending().await,
     }
 }

@@ -152,8 +152,8 @@ impl Services {
 
 fn publish_table(to: &watch::Sender<Arc<Table>>, table: &Table) {
     to.send_if_modified(|before| {
-        let changed = **before != *table;
-        if changed {
+        let has_changed = **before != *table;
+        if has_changed {
             for (secret, reason) in &table.certificates.invalid {
                 if before.certificates.invalid.get(secret) != Some(reason) {
                     tracing::warn!("the certificate in Secret {secret} is unusable: {reason}");
@@ -161,7 +161,7 @@ fn publish_table(to: &watch::Sender<Arc<Table>>, table: &Table) {
             }
             *before = Arc::new(table.clone());
         }
-        changed
+        has_changed
     });
 }
 

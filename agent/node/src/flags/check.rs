@@ -16,8 +16,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub async fn run(agent: &Agent) -> TaskResult {
     let Agent { options, link, .. } = agent;
     let path = format!("/api/v1/nodes/{}", options.node);
-    let own = (String::new(), options.node.clone());
-    link.tables().wait_for(|tables| tables.nodes.get(&own).is_some()).await?;
+    let node_key = (String::new(), options.node.clone());
+    link.tables().wait_for(|tables| tables.nodes.get(&node_key).is_some()).await?;
 
     let node = loop {
         let response = requests::request(link, "GET", &path, &Value::Null).await;

@@ -62,7 +62,7 @@ impl ListenerChecks {
             self.results.extend(checked);
         }
 
-        let all = self.results.iter().flat_map(|((namespace, pod), checked)| {
+        let results = self.results.iter().flat_map(|((namespace, pod), checked)| {
             checked.closed.iter().map(|(&port, &is_loopback_only)| ClosedPort {
                 namespace: namespace.clone(),
                 pod: pod.clone(),
@@ -70,18 +70,18 @@ impl ListenerChecks {
                 is_loopback_only,
             })
         });
-        Ok(all.collect())
+        Ok(results.collect())
     }
 
     /// The pods to check in this round: of each group, those that were checked longest ago.
     fn due(&self) -> Vec<(Key, PodSnapshot, BTreeSet<u16>)> {
         let snapshot =
             |(key, ports): (&Key, &BTreeSet<u16>)| Some((key.clone(), self.pods.get(&key.0, &key.1)?, ports.clone()));
-        let mut all: Vec<_> =
+        let mut snapshots: Vec<_> =
             self.wanted.iter().filter_map(snapshot).filter(|(_, pod, _)| !may_redirect(&pod.object)).collect();
-        all.sort_by_key(|(key, ..)| self.results.get(key).map(|checked| checked.round));
+        snapshots.sort_by_key(|(key, ..)| self.results.get(key).map(|checked| checked.round));
 
-        let (mut suspects, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, pod, _)| {
+        let (mut suspects, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|(key, pod, _)| {
             self.results.get(key).is_none_or(|last| !last.closed.is_empty() || last.started_ms != newest_start(pod))
         });
         suspects.truncate(SUSPECTS_PER_ROUND);

@@ -66,13 +66,13 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
         let health = NodeHealth {
             now: jiff::Timestamp::now(),
             disks,
-            volumes: bounded(&latest.volumes.borrow()),
-            closed_ports: bounded(&closed_ports.borrow_and_update()),
+            volumes: truncate_entries(&latest.volumes.borrow()),
+            closed_ports: truncate_entries(&closed_ports.borrow_and_update()),
             uses_cni: agent.options.network.cni_dir.is_some(),
-            failing_backends: bounded(&failing_backends),
+            failing_backends: truncate_entries(&failing_backends),
             unreachable: unreachable.borrow_and_update().clone(),
-            failing_tasks: bounded(&failing_tasks),
-            faults: bounded(&latest.faults.borrow()),
+            failing_tasks: truncate_entries(&failing_tasks),
+            faults: truncate_entries(&latest.faults.borrow()),
         };
         agent.link.report_health(skiff_json::to_vec(&health)?);
 
@@ -86,7 +86,7 @@ async fn report(agent: &Agent, latest: &Latest) -> anyhow::Result<Infallible> {
     }
 }
 
-fn bounded<T: Clone>(entries: &[T]) -> Vec<T> {
+fn truncate_entries<T: Clone>(entries: &[T]) -> Vec<T> {
     entries.iter().take(ENTRIES_MAX).cloned().collect()
 }
 

@@ -90,7 +90,8 @@ impl Authorizer {
     async fn authenticate(&self, request: &Parts, certificate: Option<&[u8]>) -> Result<Value, Rejection> {
         // The connection may be older than the certificate's expiry or the CA's removal.
         let is_valid = |der: &&[u8]| {
-            self.link.identity().0.is_trusted_issuer(der) && skiff_identity::seconds_left(der).is_some_and(|s| s >= 0)
+            self.link.identity().0.is_trusted_issuer(der)
+                && skiff_identity::seconds_left(der).is_some_and(|seconds| seconds >= 0)
         };
         if let Some(user) = certificate.filter(is_valid).and_then(certificate_user) {
             return Ok(user);

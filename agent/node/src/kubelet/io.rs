@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 type VolumeMetric = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
 
 const VOLUME_METRICS: [VolumeMetric; 6] = [
-    ("availableBytes", "kubelet_volume_stats_available_bytes", |it| Some(it.bytes?.available)),
-    ("capacityBytes", "kubelet_volume_stats_capacity_bytes", |it| Some(it.bytes?.total)),
-    ("usedBytes", "kubelet_volume_stats_used_bytes", |it| Some(it.bytes?.used)),
-    ("inodesFree", "kubelet_volume_stats_inodes_free", |it| Some(it.inodes?.available)),
-    ("inodes", "kubelet_volume_stats_inodes", |it| Some(it.inodes?.total)),
-    ("inodesUsed", "kubelet_volume_stats_inodes_used", |it| Some(it.inodes?.used)),
+    ("availableBytes", "kubelet_volume_stats_available_bytes", |stats| Some(stats.bytes?.available)),
+    ("capacityBytes", "kubelet_volume_stats_capacity_bytes", |stats| Some(stats.bytes?.total)),
+    ("usedBytes", "kubelet_volume_stats_used_bytes", |stats| Some(stats.bytes?.used)),
+    ("inodesFree", "kubelet_volume_stats_inodes_free", |stats| Some(stats.inodes?.available)),
+    ("inodes", "kubelet_volume_stats_inodes", |stats| Some(stats.inodes?.total)),
+    ("inodesUsed", "kubelet_volume_stats_inodes_used", |stats| Some(stats.inodes?.used)),
 ];
 
 /// The usage of the file systems, or project quotas, behind the PVCs that are directories of this node.
@@ -32,7 +32,8 @@ pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
     let measure = |((namespace, claim), path): (_, std::path::PathBuf)| {
         let disk = nix::sys::statvfs::statvfs(&path).ok()?;
         let usage = |[total, free, available]: [u64; 3], size: u64| {
-            let [total, used, available] = [total, total.saturating_sub(free), available].map(|n| (n * size) as i64);
+            let [total, used, available] =
+                [total, total.saturating_sub(free), available].map(|blocks| (blocks * size) as i64);
             Some(VolumeUsage { total, used, available, ..Default::default() })
         };
         let bytes = usage([disk.blocks(), disk.blocks_free(), disk.blocks_available()], disk.fragment_size());
@@ -46,8 +47,8 @@ pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
 pub fn metrics(volumes: &[VolumeStats]) -> String {
     let of_claim =
         |stats: &VolumeStats| labels(&[("namespace", &stats.namespace), ("persistentvolumeclaim", &stats.claim)]);
-    let families = VOLUME_METRICS.map(|(_, name, of)| {
-        let series = volumes.iter().filter_map(|stats| Some((of_claim(stats), of(stats)? as f64)));
+    let families = VOLUME_METRICS.map(|(_, name, read_metric)| {
+        let series = volumes.iter().filter_map(|stats| Some((of_claim(stats), read_metric(stats)? as f64)));
         family(name, "Volume usage of a PVC, as its driver or file system reports it", series)
     });
     families.concat()
@@ -60,7 +61,7 @@ pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|field| entry["podRef"][field].as_str().unwrap_or_default());
         let Some(pod) = pods.get(namespace, name).filter(|pod| pod.uid == uid) else { continue };
-        let helper = pod.sandbox.as_ref().filter(|_| pod.own_network).and_then(|made| made.helper_pid().ok());
+        let helper = pod.sandbox.as_ref().filter(|_| pod.own_network).and_then(|sandbox| sandbox.helper_pid().ok());
         if let Some(table) = helper.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()) {
             entry["network"] = network(&table);
             entry["network"]["time"] = node["time"].clone();
@@ -77,10 +78,10 @@ fn network(table: &str) -> Value {
         let column = |at| counts.split_whitespace().nth(at)?.parse::<u64>().ok();
         json!({"name": name, "rxBytes": column(0), "rxErrors": column(2), "txBytes": column(8), "txErrors": column(10)})
     };
-    let all: Vec<_> = links.map(link).collect();
-    let mut own = all.iter().find(|link| link["name"] == "eth0").cloned().unwrap_or_default();
-    own["interfaces"] = all.into();
-    own
+    let interfaces: Vec<_> = links.map(link).collect();
+    let mut primary = interfaces.iter().find(|link| link["name"] == "eth0").cloned().unwrap_or_default();
+    primary["interfaces"] = interfaces.into();
+    primary
 }
 
 /// `node` holds the stats of the filesystem that stores the pod's files.
@@ -96,14 +97,17 @@ fn disks(entry: &mut Value, pod: &PodSnapshot, node: &Value, volumes: &[VolumeSt
     entry["ephemeral-storage"] = share(usage.total());
     for container in entry["containers"].as_array_mut().into_iter().flatten() {
         let name = container["name"].as_str().unwrap_or_default();
-        let [both, logs] = [&usage.containers, &usage.logs].map(|all| all.get(name).copied().unwrap_or_default());
-        container["rootfs"] = share(DiskUsage { bytes: both.bytes - logs.bytes, inodes: both.inodes - logs.inodes });
+        let [layer_and_logs, logs] =
+            [&usage.containers, &usage.logs].map(|by_container| by_container.get(name).copied().unwrap_or_default());
+        container["rootfs"] =
+            share(DiskUsage { bytes: layer_and_logs.bytes - logs.bytes, inodes: layer_and_logs.inodes - logs.inodes });
         container["logs"] = share(logs);
     }
 
     let claimed = |((namespace, claim), _): ((String, String), bool)| {
         let stats = volumes.iter().find(|stats| stats.namespace == namespace && stats.claim == claim)?;
-        let mut shown: Value = VOLUME_METRICS.iter().filter_map(|(field, _, of)| Some((*field, of(stats)?))).collect();
+        let mut shown: Value =
+            VOLUME_METRICS.iter().filter_map(|(field, _, read_metric)| Some((*field, read_metric(stats)?))).collect();
         shown["time"] = node["time"].clone();
         shown["pvcRef"] = json!({"name": claim, "namespace": namespace});
         Some(shown)

@@ -82,12 +82,12 @@ impl Listener {
     /// Waits until the port is free. Pods do not need it.
     async fn bind(&self) -> TcpListener {
         let has_ipv6 = self.addresses.iter().any(IpAddr::is_ipv6);
-        let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+        let unspecified: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
         let port = self.port;
 
         let mut has_warned = false;
         loop {
-            match TcpListener::bind((any, port)).await {
+            match TcpListener::bind((unspecified, port)).await {
                 Ok(listener) => return listener,
                 Err(error) if !has_warned => {
                     has_warned = true;
@@ -107,12 +107,12 @@ impl Listener {
     pub async fn renew(self) -> TaskResult {
         let mut issued_with = String::new();
         loop {
-            let own = self.link.identity().1.pair();
+            let node_cert = self.link.identity().1.pair();
             // A server with a wrong clock may have issued this one alone.
-            if own.certificate != issued_with || self.certificate.pair().renewal_due() {
-                let renewed = self.request(&own).await.context("could not get a certificate for the kubelet API");
+            if node_cert.certificate != issued_with || self.certificate.pair().renewal_due() {
+                let renewed = self.request(&node_cert).await.context("could not get a certificate for the kubelet API");
                 match self.link.report_round(renewed) {
-                    Some(true) => issued_with = own.certificate,
+                    Some(true) => issued_with = node_cert.certificate,
                     _ if issued_with.is_empty() => {}
                     _ => metrics::SERVER_RENEW_ERRORS.add(&[], 1),
                 }
@@ -122,7 +122,7 @@ impl Listener {
     }
 
     /// Returns false if the servers are of a version that issues no such certificates.
-    async fn request(&self, own: &CertPair) -> anyhow::Result<bool> {
+    async fn request(&self, node_cert: &CertPair) -> anyhow::Result<bool> {
         // The address of `--server` is last. A server's own node needs that one: no other signs for its address.
         let servers = self.link.addresses();
         let local = servers.last().filter(|server| server.starts_with("127.0.0.1:"));
@@ -130,7 +130,8 @@ impl Listener {
         let mut result = Ok(false);
         for server in local.map_or_else(|| self.link.servers(), |local| vec![local.clone()]) {
             let Ok(channel) = self.link.channel(&server) else { continue };
-            match timeout(RETRY, enrol::serving_certificate(channel, &self.node, &own.key, &self.addresses)).await {
+            match timeout(RETRY, enrol::serving_certificate(channel, &self.node, &node_cert.key, &self.addresses)).await
+            {
                 Ok(Ok(Some(pair))) => {
                     self.certificate.replace(pair)?;
                     return Ok(true);

@@ -108,14 +108,14 @@ pub fn settings(config: &PodsConfig) -> Value {
 
 /// Opens an in-memory HTTP/1.1 connection to `routes`.
 pub fn connect(routes: Router) -> DuplexStream {
-    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    let (local_end, remote_end) = tokio::io::duplex(PIPE_BYTES);
     tokio::spawn(async move {
         let service = TowerToHyperService::new(routes);
-        if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(theirs), service).await {
+        if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(remote_end), service).await {
             tracing::debug!(%error, "kubelet API connection failed");
         }
     });
-    ours
+    local_end
 }
 
 impl Kubelet {
@@ -150,9 +150,9 @@ impl Kubelet {
 
     /// Creates the listener that serves the API on the kubelet port.
     pub fn listener(&self, agent: &Agent) -> anyhow::Result<Listener> {
-        let (_, own) = agent.link.identity();
-        let certificate = ReloadableCert::new(own.pair())?;
-        self.0.certificates.get_or_init(|| [own.clone(), certificate.clone()]);
+        let (_, node_cert) = agent.link.identity();
+        let certificate = ReloadableCert::new(node_cert.pair())?;
+        self.0.certificates.get_or_init(|| [node_cert.clone(), certificate.clone()]);
 
         Ok(Listener {
             link: agent.link.clone(),
@@ -213,7 +213,8 @@ async fn drill(
     State(kubelet): State<Kubelet>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Result<Response, ErrorResponse> {
-    let seconds = query.get("seconds").and_then(|text| text.parse::<u64>().ok()).filter(|n| (1..=600).contains(n));
+    let seconds =
+        query.get("seconds").and_then(|text| text.parse::<u64>().ok()).filter(|seconds| (1..=600).contains(seconds));
     let bad_request = || (StatusCode::BAD_REQUEST, "seconds must be a number from 1 to 600\n".to_owned());
     let seconds = seconds.ok_or_else(bad_request)?;
     (kubelet.0.disconnect)(Duration::from_secs(seconds));
@@ -253,7 +254,7 @@ async fn stats(
     let sample = kubelet.sample().await?;
     let rates = kubelet.0.rates.of(&sample);
     let summary = summary::of(&kubelet.0.node, &sample, &rates);
-    if query.get("only_cpu_and_memory").is_some_and(|only| only == "true") {
+    if query.get("only_cpu_and_memory").is_some_and(|value| value == "true") {
         return Ok(Json(summary).into_response());
     }
 

@@ -11,7 +11,7 @@ pub fn seconds(us: u64) -> f64 {
 
 /// Appends the time of measurement to every sample. metrics-server requires it, and `prometheus-client` cannot write
 /// it.
-fn timestamped(text: &str, at_ms: u64) -> String {
+fn add_timestamps(text: &str, at_ms: u64) -> String {
     let stamp = |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("{line} {at_ms}\n") };
     text.lines().map(stamp).collect()
 }
@@ -53,7 +53,7 @@ pub fn resources(sample: &UsageSample) -> String {
     ];
 
     let started = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
-    timestamped(&measured.concat(), sample.at_ms)
+    add_timestamps(&measured.concat(), sample.at_ms)
         + &family("container_start_time_seconds", "Start time, in seconds since the epoch", started)
         + &single("resource_scrape_error", "1 if a measurement failed", 0.0)
 }
@@ -79,7 +79,9 @@ fn volume_counts(pods: &[((String, String), PodSnapshot)]) -> String {
         let specs = pods.iter().filter(|(_, pod)| is_counted(pod)).filter_map(|(_, pod)| pod.object.spec.as_ref());
         (labels(&[("state", state)]), specs.flat_map(|spec| spec.volumes.iter().flatten()).count() as f64)
     };
-    let has_volumes = |pod: &PodSnapshot| pod.sandbox.is_some() && pod.containers.iter().any(|(_, c)| c.log.is_some());
+    let has_volumes = |pod: &PodSnapshot| {
+        pod.sandbox.is_some() && pod.containers.iter().any(|(_, container)| container.log.is_some())
+    };
     let series =
         [count("desired_state_of_world", |pod| !pod.is_terminating), count("actual_state_of_world", has_volumes)];
     family("volume_manager_total_volumes", "Volumes of the node's pods", series)

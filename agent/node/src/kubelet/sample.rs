@@ -87,10 +87,10 @@ impl NodeSample {
     fn read(stat: &str, memory: &str) -> NodeSample {
         let line = |key: &str| stat.lines().find_map(|line| line.strip_prefix(key));
         let ticks: Vec<u64> =
-            line("cpu ").into_iter().flat_map(str::split_whitespace).filter_map(|n| n.parse().ok()).collect();
+            line("cpu ").into_iter().flat_map(str::split_whitespace).filter_map(|field| field.parse().ok()).collect();
         // user, nice, system, (idle, iowait), irq, softirq, steal; guest time is already included in the first two.
         let busy: u64 =
-            ticks.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, n)| n).sum();
+            ticks.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, count)| count).sum();
         let boot: u64 = line("btime ").and_then(|text| text.trim().parse().ok()).unwrap_or_default();
         let memory = Memory::read(memory);
         NodeSample {

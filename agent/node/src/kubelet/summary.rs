@@ -24,7 +24,9 @@ fn counts(sample: &UsageSample) -> CpuCounters {
         counts.insert(pod.uid.clone(), pod.stats.cpu_usage_us);
         let containers = pod.containers.iter();
         // The start time is part of the key, so a restarted container counts from zero.
-        counts.extend(containers.map(|c| (format!("{}/{}/{}", pod.uid, c.name, c.started_ms), c.stats.cpu_usage_us)));
+        counts.extend(containers.map(|container| {
+            (format!("{}/{}/{}", pod.uid, container.name, container.started_ms), container.stats.cpu_usage_us)
+        }));
     }
     counts
 }
@@ -34,10 +36,10 @@ impl CpuRates {
     pub fn of(&self, sample: &UsageSample) -> CpuCounters {
         let now = counts(sample);
         let mut baseline = self.0.lock();
-        let (then_ms, then) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
+        let (then_ms, earlier) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
         let span_ms = sample.at_ms.saturating_sub(*then_ms);
         let rate = |(name, count): (&String, &u64)| {
-            let used_us = count.checked_sub(*then.get(name)?)?;
+            let used_us = count.checked_sub(*earlier.get(name)?)?;
             Some((name.clone(), used_us.saturating_mul(1_000_000) / span_ms))
         };
         let rates = if SPAN_MS.contains(&span_ms) { now.iter().filter_map(rate).collect() } else { CpuCounters::new() };

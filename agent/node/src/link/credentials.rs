@@ -42,7 +42,7 @@ impl Link {
             if tasks::report(renewed).is_some() {
                 tracing::info!("this node's certificate was renewed");
                 if another {
-                    self.inner.redial.send_modify(|n| *n += 1);
+                    self.inner.redial.send_modify(|generation| *generation += 1);
                 }
             }
         }
@@ -76,7 +76,7 @@ impl Link {
                     Ok(()) => {
                         tracing::info!("this node was removed from the cluster, and has joined again with its token")
                     }
-                    Err(e) => tracing::error!("{error:#}; joining again with the token: {e:#}"),
+                    Err(join_error) => tracing::error!("{error:#}; joining again with the token: {join_error:#}"),
                 }
             }
         }
@@ -88,13 +88,13 @@ impl Link {
         if !welcome.ca.is_empty() && welcome.ca != inner.trust.pem() {
             match enrol::trust(&inner.dir, &inner.trust, &welcome.ca) {
                 Ok(()) => tracing::info!("CA rotation in progress: updated this node's trusted CAs"),
-                Err(e) => tracing::error!("could not update this node's trusted CAs: {e:#}"),
+                Err(error) => tracing::error!("could not update this node's trusted CAs: {error:#}"),
             }
         }
         inner.issuer.send_if_modified(|issuer| {
-            let changed = *issuer != welcome.issuer;
+            let has_changed = *issuer != welcome.issuer;
             issuer.clone_from(&welcome.issuer);
-            changed
+            has_changed
         });
     }
 }

@@ -221,14 +221,14 @@ impl Link {
     /// Reports immediately that the node's rules and DNS reflect everything up to `revision`.
     pub fn set_applied(&self, revision: u64) {
         if self.inner.applied.swap(revision, Ordering::AcqRel) != revision {
-            self.inner.beat_now.send_modify(|n| *n += 1);
+            self.inner.beat_now.send_modify(|generation| *generation += 1);
         }
     }
 
     /// Notifies the servers that the heartbeats are about to stop deliberately.
     pub async fn announce_stop(&self) {
         self.inner.stopping.store(true, Ordering::Release);
-        self.inner.beat_now.send_modify(|n| *n += 1);
+        self.inner.beat_now.send_modify(|generation| *generation += 1);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
@@ -244,25 +244,25 @@ impl Link {
 
     /// The advertised addresses, then that of `--server`.
     pub fn addresses(&self) -> Vec<String> {
-        let mut all = self.advertised();
-        let given = &self.inner.gateway.address;
-        all.extend((!all.contains(given)).then(|| given.clone()));
-        all
+        let mut addresses = self.advertised();
+        let configured = &self.inner.gateway.address;
+        addresses.extend((!addresses.contains(configured)).then(|| configured.clone()));
+        addresses
     }
 
     /// The addresses to try for a request, the one most likely to work first.
     pub fn servers(&self) -> Vec<String> {
-        let mut all = self.addresses();
+        let mut addresses = self.addresses();
         let current = self.inner.current.lock();
-        all.sort_by_key(|address| *address != *current);
-        all
+        addresses.sort_by_key(|address| *address != *current);
+        addresses
     }
 
     /// Simulates a partition from all servers for a duration. Pods keep running.
     pub fn disconnect_for(&self, how_long: Duration) {
         tracing::warn!("drill: disconnecting this node from the servers for {:.1} s", how_long.as_secs_f64());
         *self.inner.silent_until.lock() = Some(Instant::now() + how_long);
-        self.inner.redial.send_modify(|n| *n += 1);
+        self.inner.redial.send_modify(|generation| *generation += 1);
     }
 
     /// Whether a drill is running. The agent then responds to no probe either, so that the node is suspected.
@@ -389,8 +389,8 @@ impl Link {
 
             match result {
                 Ok(()) => tracing::debug!(addr, "session closed"),
-                Err(e) if e.is::<NodeRemoved>() => self.handle_rejection(addr, &e).await,
-                Err(e) => stays = self.note_failure(addr, &e, &mut reported_at),
+                Err(error) if error.is::<NodeRemoved>() => self.handle_rejection(addr, &error).await,
+                Err(error) => stays = self.note_failure(addr, &error, &mut reported_at),
             }
 
             // Servers may have joined during the session, and the next index could then be the same, dead server.
@@ -403,11 +403,11 @@ impl Link {
     /// Returns whether to try the same server again.
     fn note_failure(&self, addr: &str, error: &anyhow::Error, reported_at: &mut Instant) -> bool {
         tracing::debug!(addr, "session failed: {error:#}");
-        let all = self.addresses();
+        let addresses = self.addresses();
         let mut outage = self.inner.outage.lock();
 
-        let first = outage.fail(addr, error.root_cause().to_string(), &all);
-        let lasting = || outage.describe(&all).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
+        let first = outage.fail(addr, error.root_cause().to_string(), &addresses);
+        let lasting = || outage.describe(&addresses).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
         if let Some(causes) = first.or_else(lasting) {
             let message =
                 format!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
@@ -415,7 +415,7 @@ impl Link {
             *reported_at = Instant::now();
         }
 
-        error.is::<ServerBehind>() && outage.note_behind(&all)
+        error.is::<ServerBehind>() && outage.note_behind(&addresses)
     }
 
     fn note_connected(&self, addr: &str) {
@@ -503,7 +503,9 @@ impl Link {
             }
             Some(Message::Objects(_)) if self.is_halted() => {}
             Some(Message::Objects(part)) => {
-                decoder.push(part)?.into_iter().for_each(|update| self.apply_update(&update))
+                if let Some(update) = decoder.push(part)? {
+                    self.apply_update(&update);
+                }
             }
             Some(Message::Token(response)) => {
                 if let Some(waiter) = self.inner.tokens.lock().remove(&response.id) {
@@ -541,8 +543,8 @@ impl Link {
         let mut tables = Tables::clone(&self.inner.tables.borrow());
         tables.apply(&update.objects, update.revision, update.complete);
         self.inner.outbox.lock().observe(&tables.desired, &update.objects);
-        let ready = self.inner.state.lock().is_ready();
-        let is_mistaken = is_status_stale(&tables, self.inner.machine.name(), ready, &update.objects);
+        let is_ready = self.inner.state.lock().is_ready();
+        let is_mistaken = is_status_stale(&tables, self.inner.machine.name(), is_ready, &update.objects);
         self.inner.tables.send_replace(Arc::new(tables));
         if is_mistaken || self.inner.outbox.lock().has_overwritten() {
             self.inner.corrections.lock().schedule(Instant::now());

@@ -16,36 +16,36 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Records a failure at `server`, one of `all`. Returns the addresses and their errors once, when every server has
-    /// failed.
-    pub fn fail(&mut self, server: &str, cause: String, all: &[String]) -> Option<String> {
+    /// Records a failure at `server`, one of `servers`. Returns the addresses and their errors once, when every server
+    /// has failed.
+    pub fn fail(&mut self, server: &str, cause: String, servers: &[String]) -> Option<String> {
         self.causes.insert(server.into(), cause);
         self.failures += 1;
         // The first failure may only be the end of the previous session.
-        if self.is_logged || self.failures <= all.len() || !self.covers(all) {
+        if self.is_logged || self.failures <= servers.len() || !self.covers(servers) {
             return None;
         }
         self.is_logged = true;
-        self.describe(all)
+        self.describe(servers)
     }
 
     /// Returns the addresses and their latest errors, during an outage that was logged.
-    pub fn describe(&self, all: &[String]) -> Option<String> {
+    pub fn describe(&self, servers: &[String]) -> Option<String> {
         let causes: Vec<_> =
-            all.iter().filter_map(|server| Some(format!("{server}: {}", self.causes.get(server)?))).collect();
+            servers.iter().filter_map(|server| Some(format!("{server}: {}", self.causes.get(server)?))).collect();
         self.is_logged.then(|| causes.join("; "))
     }
 
     /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again
     /// next.
-    pub fn note_behind(&mut self, all: &[String]) -> bool {
+    pub fn note_behind(&mut self, servers: &[String]) -> bool {
         self.behind += 1;
-        self.behind <= BEHIND_MIN && self.covers(all)
+        self.behind <= BEHIND_MIN && self.covers(servers)
     }
 
     /// Whether the cluster was restored from a backup: servers remain behind, and none has newer state.
-    pub fn is_restored(&self, all: &[String]) -> bool {
-        self.behind >= BEHIND_MIN && self.covers(all)
+    pub fn is_restored(&self, servers: &[String]) -> bool {
+        self.behind >= BEHIND_MIN && self.covers(servers)
     }
 
     /// Records a working session. Returns whether the outage had been logged.
@@ -53,8 +53,8 @@ impl Outage {
         std::mem::take(self).is_logged
     }
 
-    fn covers(&self, all: &[String]) -> bool {
-        all.iter().all(|server| self.causes.contains_key(server))
+    fn covers(&self, servers: &[String]) -> bool {
+        servers.iter().all(|server| self.causes.contains_key(server))
     }
 }
 

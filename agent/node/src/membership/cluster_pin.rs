@@ -49,10 +49,10 @@ impl ClusterPin {
 
     /// Describes a split and how to resolve it.
     pub fn conflict(&self) -> Option<String> {
-        let own = self.id.as_ref()?;
+        let pinned_id = self.id.as_ref()?;
         let (other, servers) = self.others.first_key_value()?;
         Some(format!(
-            "two clusters share this node since a recovery or a restore: it keeps its pods and follows cluster {own}, \
+            "two clusters share this node since a recovery or a restore: it keeps its pods and follows cluster {pinned_id}, \
              and ignores cluster {other} at {}. Back up both. Then stop each server of the unwanted one and run `skiff \
              start-empty server` there. To move this node to the other cluster, run `skiff recover --follow {other}` on it",
             servers.join(", ")
@@ -62,20 +62,20 @@ impl ClusterPin {
     /// Applies a survey, and returns the cluster that has replaced this node's, if one has. `advertised` are the
     /// servers of this node's cluster.
     pub(crate) fn observe(&mut self, survey: &Survey, advertised: &[String]) -> Option<String> {
-        let (own, foreign): (Vec<_>, Vec<_>) = survey.iter().partition(|(_, server)| self.accepts(server));
+        let (accepted, foreign): (Vec<_>, Vec<_>) = survey.iter().partition(|(_, server)| self.accepts(server));
 
         self.others.clear();
         for (address, server) in foreign.into_iter().filter(|(_, server)| server.has_quorum) {
             self.others.entry(server.id.clone().unwrap_or_default()).or_default().push(address.clone());
         }
-        for (address, server) in &own {
+        for (address, server) in &accepted {
             self.former_servers.remove(*address);
             if server.has_quorum {
                 self.rivals.extend(self.others.keys().cloned());
             }
         }
 
-        if !own.is_empty() || self.others.len() != 1 {
+        if !accepted.is_empty() || self.others.len() != 1 {
             return None;
         }
         let has_no_servers_left = advertised.iter().all(|address| survey.contains_key(address));

@@ -34,10 +34,10 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
     let certificate = dir.join("node.crt");
     let key = dir.join("node.key");
     let known = dir.join("servers.json");
-    let given = grpc::server_address(server).context("--server");
+    let configured = grpc::server_address(server).context("--server");
     let token: Option<Token> = token.as_deref().map(str::parse).transpose()?;
 
-    if let Some(own) = grpc::read_pair(&certificate, &key)? {
+    if let Some(node_cert) = grpc::read_pair(&certificate, &key)? {
         let ca = std::fs::read_to_string(&ca).with_context(|| format!("reading {}", ca.display()))?;
         if let Some(token) = &token
             && !hashes(&ca)?.iter().chain(&former_hashes(dir)?).any(|hash| *hash == token.ca_hash)
@@ -51,20 +51,20 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
         let servers = std::fs::read(&known).ok().and_then(|known| skiff_json::from_slice::<KnownServers>(&known).ok());
         let servers = servers.map(|known| known.servers).unwrap_or_default();
         // A mistyped flag must not stop a node that already has server addresses.
-        let given = given.or_else(|error| match servers.first() {
+        let configured = configured.or_else(|error| match servers.first() {
             Some(known) => {
                 tracing::warn!("{error:#}; using the known servers");
                 Ok(known.clone())
             }
             None => Err(error),
         })?;
-        let servers = if servers.is_empty() { vec![given.clone()] } else { servers };
+        let servers = if servers.is_empty() { vec![configured.clone()] } else { servers };
         // An expiring or expired certificate is accepted too: it is renewed with the key once a server responds. An
         // expired token must not block startup.
-        return Ok(Enrolled { ca, own, servers, given });
+        return Ok(Enrolled { ca, own: node_cert, servers, given: configured });
     }
 
-    let given = given?;
+    let configured = configured?;
     let token = token.context("this machine is not part of a cluster yet: pass --token (from `skiff token create`)")?;
     let old_key = std::fs::read_to_string(&key).ok();
     let (key_pem, signing_request) = skiff_identity::request(old_key.as_deref())?;
@@ -76,11 +76,16 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
     write(&certificate, &response.certificate)?;
     let mut servers = response.servers;
     if servers.is_empty() {
-        servers.push(given.clone());
+        servers.push(configured.clone());
     }
 
     remember_servers(dir, &servers)?;
-    Ok(Enrolled { ca: response.ca, own: CertPair { certificate: response.certificate, key: key_pem }, servers, given })
+    Ok(Enrolled {
+        ca: response.ca,
+        own: CertPair { certificate: response.certificate, key: key_pem },
+        servers,
+        given: configured,
+    })
 }
 
 fn join_request(node: &str, taints: &[String], token: &Token, signing_request: String) -> pb::JoinRequest {
@@ -128,8 +133,8 @@ fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
     let path = dir.join(FORMER_CA_FILE);
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(e) => Err(e).with_context(|| format!("reading {}", path.display())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
     }
 }
 
@@ -138,7 +143,8 @@ pub fn trust(dir: &Path, trust: &Trust, bundle: &str) -> anyhow::Result<()> {
     let now = hashes(bundle)?;
     let mut former = former_hashes(dir)?;
     Trust::new(bundle)?;
-    let go: Vec<_> = hashes(&trust.pem())?.into_iter().filter(|h| !now.contains(h) && !former.contains(h)).collect();
+    let go: Vec<_> =
+        hashes(&trust.pem())?.into_iter().filter(|hash| !now.contains(hash) && !former.contains(hash)).collect();
     former.extend(go);
     write(&dir.join(FORMER_CA_FILE), &former.join("\n"))?;
     write(&dir.join("ca.crt"), bundle)?;

@@ -80,9 +80,9 @@ pub fn without_endpoints(mut tables: Arc<Tables>, dead: &BTreeSet<String>) -> Ar
     let is_ready = |endpoint: &Endpoint| endpoint.conditions.as_ref().is_none_or(|state| state.ready != Some(false));
     let slices = tables.slices.clone();
     for (key, slice) in slices.keys().zip(slices.values()) {
-        let all = slice.endpoints.as_deref().unwrap_or_default();
-        let alive: Vec<_> = all.iter().filter(|endpoint| is_alive(endpoint)).cloned().collect();
-        if alive.len() < all.len() && alive.iter().any(is_ready) {
+        let endpoints = slice.endpoints.as_deref().unwrap_or_default();
+        let alive: Vec<_> = endpoints.iter().filter(|endpoint| is_alive(endpoint)).cloned().collect();
+        if alive.len() < endpoints.len() && alive.iter().any(is_ready) {
             let mut slice = slice.clone();
             Arc::make_mut(&mut slice).endpoints = Some(alive);
             Arc::make_mut(&mut tables).slices.insert(key.clone(), slice);

@@ -53,13 +53,19 @@ impl NodeAddresses {
             let ranges = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
             let peer = Peer {
                 name: node.metadata.name.clone()?,
-                node_ips: addresses().filter(|a| a.type_ == "InternalIP").flat_map(|a| a.address.parse()).collect(),
+                node_ips: addresses()
+                    .filter(|address| address.type_ == "InternalIP")
+                    .flat_map(|address| address.address.parse())
+                    .collect(),
                 pod_cidrs: ranges.iter().flat_map(|range| range.parse()).collect(),
                 key: super::encryption::key_of(node),
             };
             (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
         };
-        NodeAddresses { addresses: addresses().filter_map(|a| a.address.parse().ok()).collect(), peer: peer() }
+        NodeAddresses {
+            addresses: addresses().filter_map(|address| address.address.parse().ok()).collect(),
+            peer: peer(),
+        }
     }
 }
 
@@ -87,7 +93,8 @@ impl DerivedNetworkState {
         let mut services = self.applied.services_changed(now);
         let is_reassigned = self.update_assignments(now, &services);
         if self.update_nodes(now, servers) || is_reassigned {
-            let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
+            let external =
+                |service: &&Key| now.desired.services.get(service).is_some_and(|service| rules::is_external(service));
             services.extend(now.desired.services.keys().filter(external).cloned());
         }
 
@@ -145,7 +152,9 @@ impl DerivedNetworkState {
             let mut namespace = NamespaceEvaluator::new(now.policies.namespace(name).map(|policy| &**policy).collect());
             let mut pods: Vec<_> = after.namespace(name).collect();
             pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
-            pods.into_iter().for_each(|pod| self.isolate(&mut namespace, pod));
+            for pod in pods {
+                self.isolate(&mut namespace, pod);
+            }
         }
     }
 
@@ -192,24 +201,28 @@ impl DerivedNetworkState {
 
     /// Returns true if the protected addresses changed.
     fn update_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
-        let mut moved = false;
+        let mut has_moved = false;
         for ((_, name), _, after) in self.applied.nodes.differences(&now.nodes) {
             let place = after.map(|node| NodeAddresses::of(node));
             if self.nodes.get(name) != place.as_ref() {
-                moved = true;
+                has_moved = true;
                 match place {
-                    Some(place) => drop(self.nodes.insert(name.clone(), place)),
-                    None => drop(self.nodes.remove(name)),
+                    Some(place) => {
+                        self.nodes.insert(name.clone(), place);
+                    }
+                    None => {
+                        self.nodes.remove(name);
+                    }
                 }
             }
         }
 
-        if moved {
+        if has_moved {
             let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
             self.peers = Arc::new(others.filter_map(|(_, place)| place.peer.clone()).collect());
         }
 
-        if !moved && self.servers == servers {
+        if !has_moved && self.servers == servers {
             return false;
         }
 

@@ -68,15 +68,16 @@ pub async fn load_key(agent: &Agent) -> anyhow::Result<()> {
 
 pub async fn rotate_keys(agent: &Agent) -> TaskResult {
     let mut tables = agent.link.tables();
-    let own = (String::new(), agent.options.node.clone());
+    let node_key = (String::new(), agent.options.node.clone());
 
     loop {
-        tables.wait_for(|now| now.nodes.get(&own).is_some()).await?;
-        let published = tables.borrow().nodes.get(&own).and_then(|node| claim_of(node).cloned());
+        tables.wait_for(|now| now.nodes.get(&node_key).is_some()).await?;
+        let published = tables.borrow().nodes.get(&node_key).and_then(|node| claim_of(node).cloned());
         let step = run_step(&agent.link, &agent.network, &agent.options.node, published.as_deref()).await;
         let pause = agent.link.report_round(step.context("could not rotate this node's WireGuard key"));
 
-        let another = tables.wait_for(|now| now.nodes.get(&own).and_then(|node| claim_of(node)) != published.as_ref());
+        let another =
+            tables.wait_for(|now| now.nodes.get(&node_key).and_then(|node| claim_of(node)) != published.as_ref());
         if let Ok(changed) = tokio::time::timeout(pause.unwrap_or(RETRY), another).await {
             changed?;
         }

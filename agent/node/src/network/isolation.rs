@@ -18,19 +18,27 @@ pub struct PodTraits {
     ports: Vec<NamedPort>,
 }
 
-/// Protocol, name and number.
-type NamedPort = (String, String, u16);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct NamedPort {
+    protocol: String,
+    name: String,
+    number: u16,
+}
 
 impl PodTraits {
     /// Returns `None` for a host-network pod, to which no policy applies.
     pub fn of(pod: &Pod) -> Option<PodTraits> {
         let spec = pod.spec.as_ref().filter(|spec| spec.host_network != Some(true))?;
         // Sidecar containers.
-        let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+        let sidecars = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .filter(|container| container.restart_policy.as_deref() == Some("Always"));
         let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
         let named = ports.filter_map(|port| {
             let protocol = port.protocol.as_deref().unwrap_or("TCP").to_owned();
-            Some((protocol, port.name.clone()?, u16::try_from(port.container_port).ok()?))
+            Some(NamedPort { protocol, name: port.name.clone()?, number: u16::try_from(port.container_port).ok()? })
         });
         Some(PodTraits { labels: pod.metadata.labels.clone().unwrap_or_default(), ports: named.collect() })
     }
@@ -119,8 +127,8 @@ fn isolation<'a>(pod: &PodTraits, policies: impl IntoIterator<Item = &'a Network
             egress.get_or_insert_default().extend(rules.iter().flat_map(egress_lines));
         }
     }
-    let together = |lines: Option<Vec<AllowRule>>| lines.and_then(AllowList::union).map(Arc::new);
-    Isolation { ingress: together(ingress), egress: together(egress) }
+    let union = |lines: Option<Vec<AllowRule>>| lines.and_then(AllowList::union).map(Arc::new);
+    Isolation { ingress: union(ingress), egress: union(egress) }
 }
 
 /// Compiles an ingress rule. Named ports resolve against the pod itself.
@@ -129,15 +137,15 @@ fn ingress_lines(rule: &Rule, pod: &PodTraits) -> Vec<AllowRule> {
         None => vec![Ports::All],
         Some(ports) => joined(ports.iter().flat_map(|port| numbers(port, pod)).collect()),
     };
-    peers(rule).into_iter().flat_map(|peers| with(peers, &ports)).collect()
+    peers(rule).into_iter().flat_map(|peers| allow_ports(peers, &ports)).collect()
 }
 
 /// Compiles an egress rule. Named ports resolve against each destination.
 fn egress_lines(rule: &Rule) -> Vec<AllowRule> {
     let peers = peers(rule);
-    let Some(ports) = &rule.ports else { return with_every(peers) };
+    let Some(ports) = &rule.ports else { return allow_all_ports(peers) };
     let numbered = joined(ports.iter().flat_map(|port| numbers(port, &PodTraits::default())).collect());
-    let mut lines: Vec<_> = peers.iter().flat_map(|peers| with(peers.clone(), &numbered)).collect();
+    let mut lines: Vec<_> = peers.iter().flat_map(|peers| allow_ports(peers.clone(), &numbered)).collect();
 
     let selectors: Vec<_> = rule.peers.iter().flatten().filter(|peer| matches!(peer, Peer::Pods(_))).collect();
     for port in ports {
@@ -155,11 +163,11 @@ fn egress_lines(rule: &Rule) -> Vec<AllowRule> {
     lines
 }
 
-fn with(peers: Peers, ports: &[Ports]) -> Vec<AllowRule> {
+fn allow_ports(peers: Peers, ports: &[Ports]) -> Vec<AllowRule> {
     ports.iter().map(|ports| AllowRule { peers: peers.clone(), ports: ports.clone() }).collect()
 }
 
-fn with_every(peers: Vec<Peers>) -> Vec<AllowRule> {
+fn allow_all_ports(peers: Vec<Peers>) -> Vec<AllowRule> {
     peers.into_iter().map(|peers| AllowRule { peers, ports: Ports::All }).collect()
 }
 
@@ -188,8 +196,8 @@ fn numbers(port: &Port, pod: &PodTraits) -> Vec<Ports> {
         Number::Every => vec![Ports::numbers(protocol, 0, u16::MAX)],
         Number::Range(first, last) => vec![Ports::numbers(protocol, *first, *last)],
         Number::Named(name) => {
-            let called = pod.ports.iter().filter(|(of, its, _)| *of == port.protocol && its == name);
-            called.map(|(.., number)| Ports::numbers(protocol, *number, *number)).collect()
+            let named_ports = pod.ports.iter().filter(|named| named.protocol == port.protocol && named.name == *name);
+            named_ports.map(|named| Ports::numbers(protocol, named.number, named.number)).collect()
         }
     }
 }

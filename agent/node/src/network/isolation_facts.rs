@@ -99,7 +99,7 @@ impl Grant {
             Number::Named(name) => named.is_none_or(|ports| {
                 ports
                     .iter()
-                    .any(|own| own.name.as_ref() == Some(name) && own.number == number && own.protocol == protocol)
+                    .any(|port| port.name.as_ref() == Some(name) && port.number == number && port.protocol == protocol)
             }),
         };
         self.ports.as_ref().is_none_or(|ports| ports.iter().any(is_match))

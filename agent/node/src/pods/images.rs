@@ -115,8 +115,8 @@ impl ImageSource for ClusterImages {
                     Ok(EnsuredImage { present: matches!(stored, ClusterFetch::UpToDate), ..found })
                 }
                 ClusterFetch::NotFound if is_missing && image.starts_with(CLUSTER_IMAGE_PREFIX) => {
-                    let why = "the cluster has no such image; `skiff image ls` lists the available images".into();
-                    Err(ImageError::Pull { image, why })
+                    let reason = "the cluster has no such image; `skiff image ls` lists the available images".into();
+                    Err(ImageError::Pull { image, why: reason })
                 }
                 ClusterFetch::Failed(error @ ImageError::NoSpace { .. }) if !is_usable => Err(error),
                 ClusterFetch::Failed(error) if image.starts_with(CLUSTER_IMAGE_PREFIX) && !is_usable => Err(error),

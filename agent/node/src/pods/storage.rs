@@ -22,7 +22,7 @@ fn owned_pods(agent: &Agent) -> Option<Owned> {
 
     // A finalizer can keep the object of a pod that was moved.
     let leased = desired.pods.values().map(|pod| &pod.metadata).filter(|pod| {
-        pod.annotations.as_ref().is_some_and(|all| all.contains_key(LEASE))
+        pod.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEASE))
             && pod.deletion_grace_period_seconds != Some(0)
     });
     let pods = leased.flat_map(|pod| &pod.uid).map(|uid| (uid.clone(), agent.runtime.pod_dir(uid))).collect();

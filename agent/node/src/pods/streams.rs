@@ -163,8 +163,8 @@ async fn logs(
         previous: request.previous,
         range: LogRange {
             tail_lines: usize::try_from(request.tail_lines).ok(),
-            since_ms: since.and_then(|t| u64::try_from(t.as_millisecond()).ok()),
-            limit_bytes: u64::try_from(request.limit_bytes).ok().filter(|n| *n > 0),
+            since_ms: since.and_then(|time| u64::try_from(time.as_millisecond()).ok()),
+            limit_bytes: u64::try_from(request.limit_bytes).ok().filter(|bytes| *bytes > 0),
             timestamps: request.timestamps,
             follow: request.follow,
         },
@@ -280,12 +280,12 @@ async fn run(
 
     let Some(exit) = (tokio::select! { ended = down => ended, gone = up => gone }) else { return Ok(()) };
     let code = exit?;
-    let _ = send.send(frame(STATUS, ended(code).to_string())).await;
+    let _ = send.send(frame(STATUS, exit_status(code).to_string())).await;
     Ok(())
 }
 
 /// Builds the Status for a program's exit code.
-fn ended(code: i32) -> Value {
+fn exit_status(code: i32) -> Value {
     if code == 0 {
         return json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
     }
@@ -370,8 +370,8 @@ mod tests {
             let causes = status.pointer("/details/causes/0/message").and_then(Value::as_str);
             assert_eq!(causes.unwrap_or_default(), cause, "{status}");
         };
-        check(ended(0), "Success", "", "");
-        check(ended(7), "Failure", "NonZeroExitCode", "7");
+        check(exit_status(0), "Success", "", "");
+        check(exit_status(7), "Failure", "NonZeroExitCode", "7");
         check(
             failure_status("exec: \"x\": executable file not found in $PATH"),
             "Failure",

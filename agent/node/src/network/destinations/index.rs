@@ -64,7 +64,9 @@ impl Index {
 
     fn add_fact(&mut self, key: &Key, cached: &Arc<CachedFact>) {
         match &cached.fact {
-            Fact::Namespace(labels) => drop(self.labels.insert(key.0.clone(), labels.clone())),
+            Fact::Namespace(labels) => {
+                self.labels.insert(key.0.clone(), labels.clone());
+            }
             Fact::Policy(_) => self.policies.entry(key.0.clone()).or_default().push(cached.clone()),
             Fact::Pod(pod) => {
                 for address in &pod.addresses {
@@ -82,12 +84,12 @@ impl Index {
         let assigned = balancers.flat_map(|balancer| balancer.ingress.iter().flatten()).flat_map(|entry| &entry.ip);
 
         // Nodes do not serve other external IPs, so these must not block another tenant's requests either.
-        let external = parsed(service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten()));
+        let external = parse_addresses(service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten()));
         let external = external.filter(|address| {
             !self.nodes.contains_key(address) && !pod_ranges.iter().any(|range| range.contains(*address))
         });
 
-        for address in cluster_ips(service).chain(parsed(assigned)).chain(external) {
+        for address in cluster_ips(service).chain(parse_addresses(assigned)).chain(external) {
             self.services.entry(address).or_default().push(key.clone());
         }
         for port in ports(service).filter_map(|port| port.node_port) {
@@ -157,12 +159,14 @@ impl Index {
     }
 }
 
-fn parsed<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = IpAddr> {
+fn parse_addresses<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = IpAddr> {
     texts.flat_map(|text| text.parse())
 }
 
 fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    parsed(service.spec.iter().flat_map(|spec| spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten().skip(1))))
+    parse_addresses(
+        service.spec.iter().flat_map(|spec| spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten().skip(1))),
+    )
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
@@ -170,7 +174,7 @@ fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
 }
 
 fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
-    parsed(node.status.iter().flat_map(|status| status.addresses.iter().flatten()).map(|entry| &entry.address))
+    parse_addresses(node.status.iter().flat_map(|status| status.addresses.iter().flatten()).map(|entry| &entry.address))
 }
 
 fn pod_ranges(node: &Node) -> impl Iterator<Item = Cidr> {

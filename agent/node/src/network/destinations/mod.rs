@@ -97,13 +97,13 @@ impl skiff_ingress::AuthFilter for Destinations {
 
 /// Node ports and host ports are also open on addresses that the Node object does not list.
 fn interface_addresses() -> Vec<IpAddr> {
-    let all =
+    let interfaces =
         nix::ifaddrs::getifaddrs().inspect_err(|error| tracing::warn!(%error, "cannot list this node's addresses"));
     let address = |interface: nix::ifaddrs::InterfaceAddress| {
         let address = interface.address?;
         address.as_sockaddr_in().map(|v4| v4.ip().into()).or(address.as_sockaddr_in6().map(|v6| v6.ip().into()))
     };
-    all.into_iter().flatten().filter_map(address).collect()
+    interfaces.into_iter().flatten().filter_map(address).collect()
 }
 
 /// A connection that a namespace requests.

@@ -43,11 +43,11 @@ pub struct LayerClient {
 
 impl LayerClient {
     pub fn new(link: &Link, node: &str, port: u16) -> anyhow::Result<LayerClient> {
-        let (_, own) = link.identity();
-        let mut tls = skiff_identity::insecure_client(Some(own))?;
+        let (_, node_cert) = link.identity();
+        let mut tls = skiff_identity::insecure_client(Some(node_cert))?;
         // All peers use one server name, but they do not share TLS sessions.
         tls.resumption = rustls::client::Resumption::disabled();
-        let (_, request) = skiff_identity::request(Some(&own.pair().key))?;
+        let (_, request) = skiff_identity::request(Some(&node_cert.pair().key))?;
         let tls = Arc::new(tls).into();
         let key_hash = skiff_identity::request_key_hash(&request)?;
         Ok(LayerClient { link: link.clone(), node: node.to_owned(), port, tls, key_hash, skipped: Mutex::default() })
@@ -62,11 +62,11 @@ impl LayerClient {
         let mut skipped = self.skipped();
         skipped.retain(|_, until| *until > Instant::now());
 
-        let mut all: Vec<_> = tables.nodes.values().filter_map(|node| name_and_address(node)).collect();
-        all.retain(|(name, _)| *name != self.node && !skipped.contains_key(name));
-        all.sort_by_cached_key(|_| rand::random::<u32>());
-        all.truncate(PEERS_QUERIED_MAX);
-        all
+        let mut peers: Vec<_> = tables.nodes.values().filter_map(|node| name_and_address(node)).collect();
+        peers.retain(|(name, _)| *name != self.node && !skipped.contains_key(name));
+        peers.sort_by_cached_key(|_| rand::random::<u32>());
+        peers.truncate(PEERS_QUERIED_MAX);
+        peers
     }
 
     async fn query(&self, address: IpAddr, layer: &str) -> anyhow::Result<TlsStream<TcpStream>> {

@@ -39,7 +39,7 @@ pub async fn serve(agent: &Agent) -> TaskResult {
     let listener = TcpListener::bind(address).await.with_context(|| {
         format!("cannot serve layers to other nodes at {address} (set another --layer-port on all nodes)")
     })?;
-    let (trust, own) = agent.link.identity();
-    let tls = skiff_identity::server_with(trust, own)?.into();
+    let (trust, node_cert) = agent.link.identity();
+    let tls = skiff_identity::server_with(trust, node_cert)?.into();
     server::serve(listener, tls, agent.runtime.images().clone(), agent.link.clone()).await
 }

@@ -39,7 +39,9 @@ impl ManifestFiles {
             match list(dir) {
                 Ok(paths) => {
                     self.0.retain(|path, _| path.parent() != Some(dir) || paths.contains(path));
-                    paths.into_iter().for_each(|path| self.0.entry(path.clone()).or_default().read(&path, node));
+                    for path in paths {
+                        self.0.entry(path.clone()).or_default().read(&path, node);
+                    }
                 }
                 Err(error) => problems.push(format!("listing the static pods in {}: {error}", dir.display())),
             }
@@ -48,7 +50,9 @@ impl ManifestFiles {
         for (path, file) in &self.0 {
             let mut complain =
                 |reason: &str| problems.push(format!("{} is not a valid static pod: {reason}", path.display()));
-            file.error.iter().for_each(|reason| complain(reason));
+            if let Some(reason) = &file.error {
+                complain(reason);
+            }
             match &file.pod {
                 Some((key, _)) if pods.get(key).is_some() => complain("an earlier file defines a pod of that name"),
                 Some((key, pod)) => pods.insert(key.clone(), pod.clone()),

@@ -143,8 +143,12 @@ impl StaticPods {
 
     fn publish(&self, state: &mut State) {
         let mut level = state.received.clone();
-        state.stale().for_each(|(key, _)| level.pods.remove(key));
-        state.pods.keys().zip(state.pods.values()).for_each(|(key, pod)| level.pods.insert(key.clone(), pod.clone()));
+        for (key, _) in state.stale() {
+            level.pods.remove(key);
+        }
+        for (key, pod) in state.pods.keys().zip(state.pods.values()) {
+            level.pods.insert(key.clone(), pod.clone());
+        }
         self.level.send_if_modified(|before| {
             let concerns = level.affects_pods(before);
             *before = Arc::new(level);
