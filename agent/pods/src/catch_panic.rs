@@ -18,6 +18,6 @@ pub async fn catch_panic<T>(step: &'static str, pod: &str, work: impl Future<Out
 
 /// Extracts the message from a panic payload.
 pub fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let message = panic.downcast_ref::<&str>().map(|s| (*s).to_owned());
+    let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "panic without a message".into())
 }

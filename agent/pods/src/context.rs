@@ -137,11 +137,11 @@ impl Context {
         LeaseHolder::new(self.deps.lease.clone(), self.desired.clone(), pod)
     }
 
-    /// The volume locations of a pod. `own` is its directory for ephemeral volumes.
-    pub fn places<'a>(&'a self, own: &'a Path, now: &'a DesiredState) -> VolumeRoots<'a> {
+    /// The volume locations of a pod. `pod_dir` is its directory for ephemeral volumes.
+    pub fn places<'a>(&'a self, pod_dir: &'a Path, now: &'a DesiredState) -> VolumeRoots<'a> {
         let kubelet = &self.deps.mounts.dir;
         VolumeRoots {
-            own,
+            own: pod_dir,
             kubelet,
             var_log: &self.config.var_log,
             persistent: &self.config.volumes_dir,

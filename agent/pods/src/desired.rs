@@ -29,8 +29,9 @@ pub struct DesiredState {
 impl DesiredState {
     /// Whether a change since `before` may affect pods. Services do not, because they are read only at container start.
     pub fn affects_pods(&self, before: &DesiredState) -> bool {
-        let same = self.pods == before.pods && self.config_maps == before.config_maps && self.secrets == before.secrets;
-        let same_volumes = self.volumes == before.volumes && self.removals == before.removals;
-        !same || !same_volumes || self.synced != before.synced
+        let has_same_objects =
+            self.pods == before.pods && self.config_maps == before.config_maps && self.secrets == before.secrets;
+        let has_same_volumes = self.volumes == before.volumes && self.removals == before.removals;
+        !has_same_objects || !has_same_volumes || self.synced != before.synced
     }
 }

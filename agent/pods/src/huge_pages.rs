@@ -21,32 +21,33 @@ fn size(resource: &str) -> Option<u64> {
     bytes(resource.strip_prefix("hugepages-")?)
 }
 
-fn requested(resources: Option<&ResourceRequirements>) -> Pages {
+fn requested_pages(resources: Option<&ResourceRequirements>) -> Pages {
     let limits = resources.into_iter().flat_map(|resources| resources.limits.iter().flatten());
     limits.filter_map(|(name, amount)| Some((size(name)?, bytes(&amount.0)?))).collect()
 }
 
 fn total(pod: &Pod) -> Pages {
-    let all = pod_total(&skiff_json::json!(pod), "limits");
-    all.iter().filter_map(|(name, amount)| Some((size(name)?, u64::try_from(amount.value()).ok()?))).collect()
+    let limits = pod_total(&skiff_json::json!(pod), "limits");
+    limits.iter().filter_map(|(name, amount)| Some((size(name)?, u64::try_from(amount.value()).ok()?))).collect()
 }
 
-/// A limit for each page size that the node `has`, for one container or for the pod. Pages in volumes outlive
+/// A limit for each page size in `node_pages`, for one container or for the pod. Pages in volumes outlive
 /// containers.
-pub fn limits(pod: &Pod, container: Option<&Container>, has: &[(u64, u64)]) -> Vec<(u64, u64)> {
+pub fn limits(pod: &Pod, container: Option<&Container>, node_pages: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let limit = |size: &u64| match container {
         None => total(pod).remove(size),
-        Some(container) => requested(container.resources.as_ref())
+        Some(container) => requested_pages(container.resources.as_ref())
             .remove(size)
-            .or_else(|| requested(pod.spec.as_ref()?.resources.as_ref()).remove(size)),
+            .or_else(|| requested_pages(pod.spec.as_ref()?.resources.as_ref()).remove(size)),
     };
-    has.iter().map(|(size, _)| (*size, limit(size).unwrap_or(0))).collect()
+    node_pages.iter().map(|(size, _)| (*size, limit(size).unwrap_or(0))).collect()
 }
 
 /// The rejection for a pod that requests more than the node's capacity, which only happens if it bypassed the
 /// scheduler.
-pub fn rejection(pod: &Pod, has: &[(u64, u64)]) -> Option<PodOutcome> {
-    let capacity = |size: u64| has.iter().find(|(of, _)| *of == size).map_or(0, |(_, bytes)| *bytes);
+pub fn rejection(pod: &Pod, node_pages: &[(u64, u64)]) -> Option<PodOutcome> {
+    let capacity =
+        |size: u64| node_pages.iter().find(|(page_size, _)| *page_size == size).map_or(0, |(_, bytes)| *bytes);
     let (size, wanted) = total(pod).into_iter().find(|(size, wanted)| *wanted > capacity(*size))?;
     let name = format!("hugepages-{}", Quantity::from_units(size as i64, Format::Binary));
     let capacity = capacity(size);

@@ -41,9 +41,11 @@ pub fn spawn_blocking_step<T: Send + 'static>(step: impl FnOnce() -> T + Send + 
 /// Returns a message as one bounded line, without the query strings of its URLs.
 pub fn one_line(message: &str) -> String {
     let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
-    let words = message.split(|c: char| c.is_whitespace() || c.is_control()).map(|word| match word.split_once('?') {
-        Some((url, _)) if url.contains('/') => format!("{url}?..."),
-        _ => word.to_owned(),
+    let words = message.split(|character: char| character.is_whitespace() || character.is_control()).map(|word| {
+        match word.split_once('?') {
+            Some((url, _)) if url.contains('/') => format!("{url}?..."),
+            _ => word.to_owned(),
+        }
     });
     words.collect::<Vec<_>>().join(" ")
 }

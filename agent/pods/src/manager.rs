@@ -158,9 +158,9 @@ impl ReferencedObject {
     /// The object's address, or `None` if it is missing.
     fn address(&self) -> Option<*const ()> {
         match self {
-            ReferencedObject::Map(map) => map.as_ref().map(|it| Arc::as_ptr(it).cast()),
-            ReferencedObject::Secret(secret) => secret.as_ref().map(|it| Arc::as_ptr(it).cast()),
-            ReferencedObject::Volume(volume) => volume.as_ref().map(|it| Arc::as_ptr(it).cast()),
+            ReferencedObject::Map(map) => map.as_ref().map(|map| Arc::as_ptr(map).cast()),
+            ReferencedObject::Secret(secret) => secret.as_ref().map(|secret| Arc::as_ptr(secret).cast()),
+            ReferencedObject::Volume(volume) => volume.as_ref().map(|volume| Arc::as_ptr(volume).cast()),
         }
     }
 }
@@ -299,7 +299,8 @@ impl Manager {
         loop {
             let state = desired.borrow_and_update().clone();
             self.apply(&state);
-            if state.synced && !std::mem::replace(&mut has_swept, true) {
+            if state.synced && !has_swept {
+                has_swept = true;
                 self.sweep();
             }
             tokio::select! {
@@ -341,8 +342,8 @@ impl Manager {
 
             let managed = self.pods.get_mut(&uid);
             let has_same_spec = |known: &Arc<Pod>| Arc::ptr_eq(known, pod) || known.spec == pod.spec;
-            let same = managed.as_ref().filter(|managed| has_same_spec(&managed.input.borrow().pod));
-            let reads = same.and_then(|managed| managed.reads.clone());
+            let unchanged = managed.as_ref().filter(|managed| has_same_spec(&managed.input.borrow().pod));
+            let reads = unchanged.and_then(|managed| managed.reads.clone());
             let reads = reads.unwrap_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))));
             let objects = objects(pod, &reads, state);
             let lacks_volumes = objects.contains(&ReferencedObject::Volume(None));
@@ -350,15 +351,15 @@ impl Manager {
             match managed {
                 Some(managed) => {
                     managed.reads = Some(reads);
-                    let touched = managed.objects != objects;
+                    let have_objects_changed = managed.objects != objects;
                     managed.objects = objects;
                     managed.input.send_if_modified(|input| {
-                        let changed = touched || input.removed || !Arc::ptr_eq(&input.pod, pod);
-                        if changed {
-                            let objects = input.objects + u64::from(touched);
+                        let has_changed = have_objects_changed || input.removed || !Arc::ptr_eq(&input.pod, pod);
+                        if has_changed {
+                            let objects = input.objects + u64::from(have_objects_changed);
                             *input = PodInput { pod: pod.clone(), removed: false, lacks_volumes, objects };
                         }
-                        changed
+                        has_changed
                     });
                 }
                 None => {

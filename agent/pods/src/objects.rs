@@ -65,8 +65,11 @@ impl<T> ObjectMap<T> {
     /// Removes all objects of a namespace.
     pub fn remove_namespace(&mut self, namespace: &str) {
         let from = self.0.range((namespace.to_owned(), String::new())..);
-        let keys: Vec<Key> = from.map(|(key, _)| key).take_while(|(of, _)| of == namespace).cloned().collect();
-        keys.iter().for_each(|key| self.remove(key));
+        let keys: Vec<Key> =
+            from.map(|(key, _)| key).take_while(|(key_namespace, _)| key_namespace == namespace).cloned().collect();
+        for key in &keys {
+            self.remove(key);
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -88,7 +91,7 @@ impl<T> ObjectMap<T> {
     /// The objects of one namespace.
     pub fn namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<T>> {
         let from = self.0.range((namespace.to_owned(), String::new())..);
-        from.take_while(move |((of, _), _)| of == namespace).map(|(_, held)| &held.0)
+        from.take_while(move |((key_namespace, _), _)| key_namespace == namespace).map(|(_, held)| &held.0)
     }
 
     /// The entries that differ in `later`, with the old and new value. The cost is proportional to the differences.

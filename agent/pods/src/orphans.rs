@@ -33,19 +33,21 @@ fn is_link_to_logs(path: &Path) -> bool {
 /// Whether a directory holds only `CONTAINER/ATTEMPT.log*`. The data directory may have had an unrelated `logs`
 /// directory before.
 fn holds_only_logs(pod: &Path) -> bool {
-    let all = |dir: &Path, is_ours: &dyn Fn(fs::DirEntry) -> bool| {
+    let has_only = |dir: &Path, is_ours: &dyn Fn(fs::DirEntry) -> bool| {
         fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_ours))
     };
     let is_log = |file: fs::DirEntry| {
         let name = file.file_name();
         name.to_string_lossy().split_once(".log").is_some_and(|(attempt, _)| attempt.parse::<u32>().is_ok())
     };
-    all(pod, &|container| all(&container.path(), &is_log))
+    has_only(pod, &|container| has_only(&container.path(), &is_log))
 }
 
 /// Removes the directories, except those that contain a mount, whose files do not belong to the pod.
 pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
-    dirs.iter().for_each(|dir| exposed::remove(&ctx.deps.mounts.dir, dir));
+    for dir in dirs {
+        exposed::remove(&ctx.deps.mounts.dir, dir);
+    }
     let remove = |dir: &Path| match dir.starts_with(&ctx.config.log_dir) {
         true => ctx.config.var_log.remove(dir, |dir| skiff_tree::remove_dir_all(dir)),
         false => skiff_tree::remove_dir_all(dir),

@@ -51,9 +51,9 @@ impl PodActor {
 
     /// Restarts a static pod after a node shutdown, because no controller replaces it.
     pub(super) fn restart_static_after_shutdown(&mut self) {
-        let by_shutdown =
+        let is_by_shutdown =
             self.observed.end.as_ref().is_some_and(|end| [TERMINATED, REJECTED].contains(&end.reason.as_str()));
-        if by_shutdown && is_static(self.pod()) {
+        if is_by_shutdown && is_static(self.pod()) {
             self.observed.end = None;
             self.observed.disruption = None;
             self.observed.grace_seconds_max = None;

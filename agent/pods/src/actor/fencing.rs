@@ -82,8 +82,12 @@ impl PodActor {
 
     /// A frozen container is not ready, and must not fail its liveness probe.
     fn suspend_probes(&mut self) {
-        self.live.values_mut().for_each(|live| live.probes = None);
-        self.observed.containers.values_mut().for_each(|seen| seen.ready = false);
+        for live in self.live.values_mut() {
+            live.probes = None;
+        }
+        for seen in self.observed.containers.values_mut() {
+            seen.ready = false;
+        }
     }
 
     fn resume_probes(&mut self) {

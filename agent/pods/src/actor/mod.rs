@@ -78,9 +78,12 @@ impl PodActor {
         let mut observed = ObservedPod { start_ms: now_ms(), ..ObservedPod::default() };
 
         if over {
-            let failed = written.phase.as_deref() == Some("Failed");
-            observed.end =
-                Some(PodOutcome { failed, reason: written.reason.clone().unwrap_or_default(), message: String::new() });
+            let has_failed = written.phase.as_deref() == Some("Failed");
+            observed.end = Some(PodOutcome {
+                failed: has_failed,
+                reason: written.reason.clone().unwrap_or_default(),
+                message: String::new(),
+            });
         }
 
         let allocation = PodAllocation::new(&ctx.ledger, identity(&current.pod).uid);
@@ -137,13 +140,13 @@ impl PodActor {
         actor.reported = record.status;
         actor.skip_status = false;
 
-        let alive = sandbox.is_some();
+        let is_alive = sandbox.is_some();
         if let Some(sandbox) = sandbox {
             actor.ctx.running.adopt(actor.pod());
             actor.set_sandbox(sandbox);
         }
 
-        actor.resume(alive);
+        actor.resume(is_alive);
         actor.publish_logs();
         actor.restart_static_after_shutdown();
         if actor.observed.end.is_none() {
@@ -223,11 +226,11 @@ impl PodActor {
             let desired = DesiredPod { pod, removed: *removed, lacks_volumes: *lacks_volumes };
             let plan = plan(desired, &self.observed, now);
 
-            let mut again = false;
+            let mut should_repeat = false;
             for action in plan.actions {
-                again |= self.act(action, now).await;
+                should_repeat |= self.act(action, now).await;
             }
-            if again {
+            if should_repeat {
                 continue;
             }
 
@@ -248,7 +251,7 @@ impl PodActor {
                     Err(_) => return,
                 },
                 Some(event) = self.events.recv() => self.handle(event).await,
-                () = changed(&mut self.states) => {}
+                () = wait_for_change(&mut self.states) => {}
                 () = self.allocation.freed(), if resize_is_pending => {}
                 Ok(()) = self.pressure_state.changed() => self.handle_disruption().await,
                 step_ms = clock.stepped() => self.follow_clock(step_ms),
@@ -467,7 +470,9 @@ impl PodActor {
 
     fn tear_down(&mut self) {
         self.observed.sandbox = Sandbox::TearingDown;
-        self.live.values().for_each(|live| live.cancel.cancel());
+        for live in self.live.values() {
+            live.cancel.cancel();
+        }
         self.live.clear();
         self.states = None;
         self.fencing = Default::default();
@@ -553,7 +558,9 @@ impl PodActor {
         spawn_step(async move {
             match prepare::attach(&ctx, &pod, &sandbox).await {
                 Ok(ips) if known.iter().all(|ip| ips.contains(ip)) => {}
-                Ok(_) => drop(sender.send(Event::AddressLost(known)).await),
+                Ok(_) => {
+                    let _ = sender.send(Event::AddressLost(known)).await;
+                }
                 Err(reason) => {
                     let message = format!("reattach the pod to the network: {reason}");
                     ctx.event(&pod, None, true, "NetworkNotReady", message).await;
@@ -564,15 +571,16 @@ impl PodActor {
 
     fn start(&mut self, name: &str, now: u64) {
         let (Some(mut container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
-        let given = self.observed.given.get(name).cloned();
+        let allocated = self.observed.given.get(name).cloned();
         let pod_level = self.observed.given.get(POD).cloned();
-        container.resources = given.as_ref().map(|own| with_pod_limits(own, pod_level.as_ref()));
+        container.resources =
+            allocated.as_ref().map(|container_resources| with_pod_limits(container_resources, pod_level.as_ref()));
         let restarts = self.seen(name).restarts;
 
         let is_like_docker = crate::spec::docker::keeps_files(self.pod());
         let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
         let seen = self.seen(name);
-        seen.resources = given;
+        seen.resources = allocated;
         seen.inherited = pod_level;
         let replaced = std::mem::take(&mut seen.replaced);
         if let Stage::Exited(exit) = &seen.stage {
@@ -701,7 +709,7 @@ impl PodActor {
 }
 
 /// Waits for a runtime state change. Never completes without a sandbox.
-async fn changed(states: &mut Option<watch::Receiver<RuntimeState>>) {
+async fn wait_for_change(states: &mut Option<watch::Receiver<RuntimeState>>) {
     match states {
         Some(receiver) => {
             if receiver.changed().await.is_err() {

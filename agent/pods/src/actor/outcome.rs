@@ -57,7 +57,11 @@ impl PodActor {
                 Some(ended) if ended.phase == Phase::Exited => Some(self.exit_of(&name, attempt, ended)),
                 Some(_) if state.fenced => {
                     let killed = Exit { id: id.clone(), code: 137, reason: "Error".into(), ..Exit::default() };
-                    Some(Exit { started_ms: found.map_or(0, |c| c.started_ms), finished_ms: now_ms(), ..killed })
+                    Some(Exit {
+                        started_ms: found.map_or(0, |container| container.started_ms),
+                        finished_ms: now_ms(),
+                        ..killed
+                    })
                 }
                 Some(_) if !state.gone => None,
                 None if !state.gone && !state.synced => None,
@@ -137,10 +141,10 @@ impl PodActor {
             _ => "Error",
         };
 
-        let fallback = self
+        let should_use_logs = self
             .container(name)
-            .is_some_and(|c| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
-        let log = (fallback && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
+            .is_some_and(|container| container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
+        let log = (should_use_logs && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
         let mut message = termination_message(&self.paths.termination(name, attempt), log.as_deref());
         let bytes_max = MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1);
         message.truncate(message.floor_char_boundary(bytes_max));
@@ -159,9 +163,9 @@ impl PodActor {
     pub(super) async fn ended(&mut self, name: &str, exit: Exit) {
         self.live.remove(name);
         let restart_count = self.seen(name).restarts;
-        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
+        let will_restart = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, exit.code))
             && !stays_exited(self.pod(), name, exit.code, restart_count);
-        self.log_exit(name, &exit, again);
+        self.log_exit(name, &exit, will_restart);
         if keeps_files(self.pod()) && exit.finished_ms.saturating_sub(exit.started_ms) >= DOCKER_RESET_AFTER_MS {
             self.seen(name).backoff = Default::default();
         }
@@ -171,7 +175,7 @@ impl PodActor {
         seen.started = false;
         seen.ready = false;
         let waits = seen.backoff.wait_ms > 0;
-        if waits && again && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
+        if waits && will_restart && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
             let id = identity(self.pod());
             let message =
                 format!("Back-off restarting failed container {name} in pod {}_{}({})", id.name, id.namespace, id.uid);
@@ -213,7 +217,9 @@ impl PodActor {
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,
             Event::Probe { name, attempt, update } => self.on_probe(&name, attempt, update).await,
             Event::Leased(request) => self.on_lease_confirmed(request),
-            Event::Evicted(message) => drop(self.fail(EVICTED, message).await),
+            Event::Evicted(message) => {
+                self.fail(EVICTED, message).await;
+            }
         }
     }
 
@@ -359,8 +365,8 @@ impl PodActor {
                 self.ctx.report_event(self.pod(), Some(name), true, "ProbeWarning", message).await;
             }
             ProbeUpdate::RestartRequired(kind, grace) => {
-                let own = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-                let grace = grace.unwrap_or_else(|| own.unwrap_or(30).max(0) as u64);
+                let pod_grace = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+                let grace = grace.unwrap_or_else(|| pod_grace.unwrap_or(30).max(0) as u64);
                 let word = if kind == ProbeKind::Startup { "startup" } else { "liveness" };
                 let message = format!("Container {name} failed {word} probe, will be restarted");
                 self.kill(name, grace, Some(RestartReason::Other(message))).await;

@@ -48,11 +48,11 @@ impl PodActor {
             self.occupant.release();
         }
 
-        let changed = status != self.reported;
-        if changed || self.saved.as_ref() != Some(&self.observed) {
+        let has_changed = status != self.reported;
+        if has_changed || self.saved.as_ref() != Some(&self.observed) {
             self.save(status.clone());
         }
-        if changed {
+        if has_changed {
             // A fenced pod's status takes part in its lease.
             let is_passing = lease::request(self.pod()).is_none()
                 && is_passing(self.pod(), &self.observed.sandbox, &self.reported, &status)
@@ -96,7 +96,7 @@ impl PodActor {
     fn show(&self) {
         let spec = self.pod().spec.clone().unwrap_or_default();
         let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).cloned();
-        let once = spec.ephemeral_containers.iter().flatten().map(ephemeral::container);
+        let ephemeral_containers = spec.ephemeral_containers.iter().flatten().map(ephemeral::container);
 
         let show = |container: &Container| {
             let seen = self.observed.containers.get(&container.name).cloned().unwrap_or_default();
@@ -104,21 +104,21 @@ impl PodActor {
                 Stage::Running { started_ms, .. } => Some(*started_ms),
                 _ => None,
             };
-            let running = started_ms.is_some();
-            let has_started = running || matches!(seen.stage, Stage::Exited(_));
+            let is_running = started_ms.is_some();
+            let has_started = is_running || matches!(seen.stage, Stage::Exited(_));
             let newest = if has_started { Some(seen.attempt) } else { seen.attempt.checked_sub(1) };
             let log = |attempt: Option<u32>| attempt.map(|attempt| self.paths.log(&container.name, attempt));
-            let again = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
+            let will_restart = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
                 && self.observed.end.is_none();
 
             ContainerSnapshot {
-                running: running.then(|| container_id(&container.name, seen.attempt)),
+                running: is_running.then(|| container_id(&container.name, seen.attempt)),
                 started_ms,
                 log: log(newest),
                 previous: log(newest.and_then(|newest| newest.checked_sub(1))),
                 tty: container.tty.unwrap_or(false),
                 stdin_once: container.stdin_once.unwrap_or(false),
-                is_live: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
+                is_live: is_running || (will_restart && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };
 
@@ -131,7 +131,10 @@ impl PodActor {
             is_terminating: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,
             own_network: spec.host_network != Some(true),
-            containers: lasting.chain(once).map(|container| (container.name.clone(), show(&container))).collect(),
+            containers: lasting
+                .chain(ephemeral_containers)
+                .map(|container| (container.name.clone(), show(&container)))
+                .collect(),
         };
         self.directory.set(&self.key(), visible);
     }
@@ -172,7 +175,9 @@ impl PodActor {
 fn is_passing(pod: &Pod, sandbox: &Sandbox, before: &PodStatus, status: &PodStatus) -> bool {
     let without_generation = |status: &PodStatus| {
         let mut status = PodStatus { observed_generation: None, ..status.clone() };
-        status.conditions.iter_mut().flatten().for_each(|condition| condition.observed_generation = None);
+        for condition in status.conditions.iter_mut().flatten() {
+            condition.observed_generation = None;
+        }
         status
     };
     (before.phase.is_none() && *sandbox == Sandbox::Creating && status.phase.as_deref() == Some("Pending"))
@@ -186,9 +191,9 @@ fn keep_old_ids(status: &mut PodStatus, reported: &PodStatus) {
     for old in before.filter_map(|container| container.container_id.as_ref()) {
         let Some((uid, id)) = old.trim_start_matches("skiff://").split_once('/') else { continue };
         let new = Some(format!("skiff://{}", public_id(uid, id)));
-        let mut all = status.container_statuses.iter_mut().chain(&mut status.init_container_statuses).flatten();
-        if let Some(same) = all.find(|container| container.container_id == new) {
-            same.container_id = Some(old.clone());
+        let mut statuses = status.container_statuses.iter_mut().chain(&mut status.init_container_statuses).flatten();
+        if let Some(matching) = statuses.find(|container| container.container_id == new) {
+            matching.container_id = Some(old.clone());
         }
     }
 }

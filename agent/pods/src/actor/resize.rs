@@ -113,15 +113,15 @@ impl PodActor {
 
         let mut result = Ok(());
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-            let own = self.observed.given.get(&container.name).cloned().unwrap_or_default();
+            let container_resources = self.observed.given.get(&container.name).cloned().unwrap_or_default();
             let Some(seen) = self.observed.containers.get_mut(&container.name) else { continue };
             if !matches!(seen.stage, Stage::Running { killing: false, .. }) {
                 continue;
             }
 
-            let has = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
-            let given = with_pod_limits(&own, pod_resources_spec.as_ref());
-            if needs_restart(container, &has, &given) {
+            let current = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
+            let allocated = with_pod_limits(&container_resources, pod_resources_spec.as_ref());
+            if needs_restart(container, &current, &allocated) {
                 seen.replaced = true;
                 let cause = format!("Container {} resize requires restart", container.name);
                 self.kill(
@@ -134,10 +134,11 @@ impl PodActor {
             }
 
             let id = container_id(&container.name, seen.attempt);
-            let limited = if has == given { Ok(()) } else { self.limit(&container.name, &id, &has, &given) };
+            let limited =
+                if current == allocated { Ok(()) } else { self.limit(&container.name, &id, &current, &allocated) };
             if limited.is_ok() {
                 let seen = self.seen(&container.name);
-                seen.resources = Some(own);
+                seen.resources = Some(container_resources);
                 seen.inherited = pod_resources_spec.clone();
             }
             result = result.and(limited);
@@ -149,8 +150,8 @@ impl PodActor {
     /// parent's.
     fn widen_pod(&self) -> Result<(), String> {
         let Some(sandbox) = &self.sandbox else { return Ok(()) };
-        let [old, mut new] =
-            [&self.observed.in_force, &self.observed.given].map(|all| pod_resources(&with_allocated(self.pod(), all)));
+        let [old, mut new] = [&self.observed.in_force, &self.observed.given]
+            .map(|by_container| pod_resources(&with_allocated(self.pod(), by_container)));
         // Zero is no limit.
         new.cpu_quota_us =
             if old.cpu_quota_us.min(new.cpu_quota_us) == 0 { 0 } else { old.cpu_quota_us.max(new.cpu_quota_us) };
@@ -160,11 +161,11 @@ impl PodActor {
     }
 
     /// Updates a running container's limits.
-    fn limit(&self, name: &str, id: &str, has: &Amounts, given: &Amounts) -> Result<(), String> {
+    fn limit(&self, name: &str, id: &str, current: &Amounts, allocated: &Amounts) -> Result<(), String> {
         let Some(sandbox) = &self.sandbox else { return Err("the pod has no sandbox".into()) };
-        let before = kernel_resources(has);
-        let mut limits = kernel_resources(given);
-        limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(given, self.ctx.config.capacity);
+        let before = kernel_resources(current);
+        let mut limits = kernel_resources(allocated);
+        limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(allocated, self.ctx.config.capacity);
         let used = sandbox.container_stats(id).memory_bytes;
         check_decrease(&format!("container {name:?}"), before.memory_bytes, limits.memory_bytes, used)?;
         sandbox.resize_container(id, &limits).map_err(|error| error.to_string())
@@ -172,36 +173,37 @@ impl PodActor {
 
     /// Sets the pod's final limits once all running containers are resized. Returns true when the resize is complete.
     fn finish_resize(&mut self) -> Result<bool, String> {
-        let given = &self.observed.given;
-        let done = self.observed.containers.iter().all(|(name, seen)| match &seen.stage {
-            _ if !given.contains_key(name) => true,
+        let allocated = &self.observed.given;
+        let is_done = self.observed.containers.iter().all(|(name, seen)| match &seen.stage {
+            _ if !allocated.contains_key(name) => true,
             Stage::Starting => false,
             Stage::Running { killing, .. } => {
-                !killing && (seen.resources.as_ref(), seen.inherited.as_ref()) == (given.get(name), given.get(POD))
+                !killing
+                    && (seen.resources.as_ref(), seen.inherited.as_ref()) == (allocated.get(name), allocated.get(POD))
             }
             _ => !seen.replaced,
         });
-        if !done {
+        if !is_done {
             return Ok(false);
         }
 
         if let Some(sandbox) = &self.sandbox {
-            let [old, new] =
-                [&self.observed.in_force, given].map(|all| pod_resources(&with_allocated(self.pod(), all)));
+            let [old, new] = [&self.observed.in_force, allocated]
+                .map(|by_container| pod_resources(&with_allocated(self.pod(), by_container)));
             check_decrease("pod", old.memory_bytes, new.memory_bytes, sandbox.stats().memory_bytes)?;
             sandbox.resize(&new).map_err(|error| error.to_string())?;
         }
 
-        self.observed.in_force = given.clone();
+        self.observed.in_force = allocated.clone();
         Ok(true)
     }
 }
 
 /// The kernel would kill to reach a memory limit below the usage. Zero is no limit.
-fn check_decrease(what: &str, before: u64, limit: u64, used: u64) -> Result<(), String> {
+fn check_decrease(subject: &str, before: u64, limit: u64, used: u64) -> Result<(), String> {
     if limit > 0 && (before == 0 || limit < before) && used >= limit {
         return Err(format!(
-            "cannot decrease memory limits: attempting to set {what} memory limit ({limit}) below current usage ({used})"
+            "cannot decrease memory limits: attempting to set {subject} memory limit ({limit}) below current usage ({used})"
         ));
     }
     Ok(())

@@ -76,13 +76,13 @@ fn has_sandbox(ctx: &Context, dir: &Path) -> bool {
 
 /// Returns the directory for a pod's layers, with those of its predecessor, or `None` if they end with its sandbox.
 pub async fn claim(ctx: &Context, pod: &Pod) -> io::Result<Option<PathBuf>> {
-    let Some(own) = dir_of(ctx, pod) else { return Ok(None) };
-    let group = own.with_file_name("");
+    let Some(pod_dir) = dir_of(ctx, pod) else { return Ok(None) };
+    let group = pod_dir.with_file_name("");
     let patience = TEARDOWN_TIME.saturating_add(Duration::from_secs(grace_seconds(pod)));
     let begun = Instant::now();
     skiff_runtime::private::dir(&ctx.deps.runtime.kept_layers_dir())?;
 
-    while !own.try_exists()? {
+    while !pod_dir.try_exists()? {
         let others = children(&group)?;
         let state = ctx.now();
         let released = others.into_iter().filter(|dir| state.synced && !has_active_pod(&state, dir));
@@ -90,16 +90,16 @@ pub async fn claim(ctx: &Context, pod: &Pod) -> io::Result<Option<PathBuf>> {
         let newest = released.max_by_key(|dir| dir.metadata().map(|found| (found.ctime(), found.ctime_nsec())).ok());
 
         match newest {
-            Some(dir) if !has_sandbox(ctx, &dir) => match fs::rename(&dir, &own) {
+            Some(dir) if !has_sandbox(ctx, &dir) => match fs::rename(&dir, &pod_dir) {
                 // Another replica was faster.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
             },
             Some(_) if begun.elapsed() < patience => tokio::time::sleep(POLL_INTERVAL).await,
-            _ => fs::create_dir_all(&own)?,
+            _ => fs::create_dir_all(&pod_dir)?,
         }
     }
-    Ok(Some(own))
+    Ok(Some(pod_dir))
 }
 
 /// Deletes the layers of a pod without a sandbox if no later pod should get them: an eviction has to free their space,
@@ -108,7 +108,7 @@ pub fn release(ctx: &Context, pod: &Pod, is_evicted_for_storage: bool) {
     let Some(dir) = dir_of(ctx, pod) else { return };
     let is_successor = |other: &Arc<Pod>| {
         other.metadata.owner_references != pod.metadata.owner_references
-            && dir_of(ctx, other).is_some_and(|theirs| theirs.parent() == dir.parent() && theirs.exists())
+            && dir_of(ctx, other).is_some_and(|other_dir| other_dir.parent() == dir.parent() && other_dir.exists())
             && other.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))
     };
 
@@ -121,7 +121,7 @@ pub fn release(ctx: &Context, pod: &Pod, is_evicted_for_storage: bool) {
 }
 
 /// The layers of all pods.
-fn all(ctx: &Context) -> io::Result<Vec<PathBuf>> {
+fn list_layers(ctx: &Context) -> io::Result<Vec<PathBuf>> {
     let groups = children(&ctx.deps.runtime.kept_layers_dir())?;
     Ok(groups.iter().map(|group| children(group)).collect::<io::Result<Vec<_>>>()?.concat())
 }
@@ -129,7 +129,7 @@ fn all(ctx: &Context) -> io::Result<Vec<PathBuf>> {
 /// The layers that no sandbox uses, each with its namespace.
 pub fn without_sandbox(ctx: &Context) -> io::Result<Vec<(String, PathBuf)>> {
     let namespace = |dir: &Path| Some(name(dir.parent()?).split_once('_')?.0.to_owned());
-    let dirs = all(ctx)?.into_iter().filter(|dir| !has_sandbox(ctx, dir));
+    let dirs = list_layers(ctx)?.into_iter().filter(|dir| !has_sandbox(ctx, dir));
     Ok(dirs.filter_map(|dir| Some((namespace(&dir)?, dir))).collect())
 }
 
@@ -150,7 +150,7 @@ pub fn evict(ctx: &Context, dir: &Path) -> io::Result<()> {
 }
 
 /// The directories among `dirs` that neither a pod nor a Service needs.
-fn unused(dirs: &[PathBuf], state: &DesiredState) -> BTreeSet<PathBuf> {
+fn find_unused(dirs: &[PathBuf], state: &DesiredState) -> BTreeSet<PathBuf> {
     let groups: BTreeSet<_> = state.services.values().filter_map(|service| group_name(&service.metadata)).collect();
     let is_needed = |dir: &Path| {
         !state.synced || has_active_pod(state, dir) || dir.parent().is_some_and(|group| groups.contains(name(group)))
@@ -167,8 +167,8 @@ struct Sweep {
 
 fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
     let runtime = &ctx.deps.runtime;
-    let dirs = all(ctx)?;
-    let mut next = Sweep { unused: unused(&dirs, &ctx.now()), ..Sweep::default() };
+    let dirs = list_layers(ctx)?;
+    let mut next = Sweep { unused: find_unused(&dirs, &ctx.now()), ..Sweep::default() };
 
     for dir in next.unused.intersection(&previous.unused).filter(|dir| !has_sandbox(ctx, dir)) {
         tracing::info!(dir = %dir.display(), "deleting containers' files: their service was changed or removed");
@@ -189,8 +189,8 @@ fn sweep(ctx: &Context, previous: Sweep) -> io::Result<Sweep> {
 pub async fn run(ctx: Arc<Context>) -> TaskResult {
     let mut last = Sweep::default();
     loop {
-        let own = ctx.clone();
-        let swept = tokio::task::spawn_blocking(move || sweep(&own, last)).await?;
+        let task_ctx = ctx.clone();
+        let swept = tokio::task::spawn_blocking(move || sweep(&task_ctx, last)).await?;
         last = swept.context("deleting the files of removed containers")?;
 
         // An eviction needs the images released at once. That sweep is too early to confirm that a layer is unused.
@@ -223,12 +223,12 @@ mod tests {
     fn layers_stay_while_a_pod_or_a_service_needs_them() {
         let dirs = ["shop_aa/stopped", "shop_bb/running", "shop_bb/replaced", "other_aa/removed"].map(PathBuf::from);
         let mut state = DesiredState::default();
-        assert!(unused(&dirs, &state).is_empty(), "the agent knows no objects yet");
+        assert!(find_unused(&dirs, &state).is_empty(), "the agent knows no objects yet");
 
         let key = ("shop".to_owned(), "web".to_owned());
         state.services.insert(key.clone(), Arc::new(from_value(json!({"metadata": metadata("aa")})).unwrap()));
         state.pods.insert(key, Arc::new(from_value(json!({"metadata": {"uid": "running"}})).unwrap()));
         state.synced = true;
-        assert_eq!(unused(&dirs, &state), dirs[2..].iter().cloned().collect());
+        assert_eq!(find_unused(&dirs, &state), dirs[2..].iter().cloned().collect());
     }
 }

@@ -70,7 +70,7 @@ fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
     let Some((Some(namespace), Some(name))) = claim.map(|claim| (&claim.namespace, &claim.name)) else { return false };
     let claim = ("persistentvolumeclaims", name.clone());
     let pods = directory.all();
-    let mut in_namespace = pods.iter().filter(|((of, _), _)| of == namespace);
+    let mut in_namespace = pods.iter().filter(|((key_namespace, _), _)| key_namespace == namespace);
     in_namespace.any(|(_, pod)| reads::of_pod(&skiff_json::json!(*pod.object)).contains(&claim))
 }
 

@@ -52,7 +52,7 @@ pub fn remove_images(
         if is_enough() {
             return GcOutcome::Enough;
         }
-        let next = unneeded(images, &desired()).into_iter().find(|image| tried.insert(image.id.clone()));
+        let next = unneeded_images(images, &desired()).into_iter().find(|image| tried.insert(image.id.clone()));
         let Some(image) = next else { return GcOutcome::NothingLeft };
         let name = image.names.first().or(image.repo_digests.first()).cloned().unwrap_or_else(|| image.id.to_string());
         match images.discard(&image.id) {
@@ -65,7 +65,7 @@ pub fn remove_images(
     }
 }
 
-fn unneeded(images: &ImageStore, desired: &DesiredState) -> Vec<ImageRecord> {
+fn unneeded_images(images: &ImageStore, desired: &DesiredState) -> Vec<ImageRecord> {
     // The needed images are unknown until the desired state is synced.
     if !desired.synced {
         return Vec::new();

@@ -162,8 +162,8 @@ impl PressureMonitor {
         }
         self.ctx.strain.send_modify(|strain| strain.pressure = pressure);
         let _ = self.ctx.reports.send(Report::Pressure(pressure)).await;
-        for (was, is) in before.conditions().into_iter().zip(pressure.conditions()) {
-            if was.holds != is.holds {
+        for (old, is) in before.conditions().into_iter().zip(pressure.conditions()) {
+            if old.holds != is.holds {
                 let reason = is.reason.replacen("Kubelet", "Node", 1);
                 let message = format!("Node {} status is now: {reason}", self.ctx.config.node_name);
                 tracing::warn!("{message}");

@@ -29,11 +29,12 @@ pub fn candidates(ctx: &Context, shortage: &Shortage, needed_images: &BTreeSet<S
     let mut measured = Vec::new();
 
     for (namespace, dir) in kept_layers::without_sandbox(ctx)? {
-        let own = disk_usage(&dir);
+        let usage = disk_usage(&dir);
         let images = kept_layers::images(&dir)?.into_iter().filter(|id| counted.insert(id.clone()));
         let image_bytes: u64 = images.filter_map(|id| Some(ctx.deps.runtime.images().resolve(&id)?.size_bytes)).sum();
 
-        let used = if shortage.signal.resource() == Resource::Inodes { own.inodes } else { own.bytes + image_bytes };
+        let used =
+            if shortage.signal.resource() == Resource::Inodes { usage.inodes } else { usage.bytes + image_bytes };
         measured.push(Layers { namespace, dir, used });
     }
     Ok(by_namespace(measured, shortage.threshold.saturating_sub(shortage.available)))

@@ -34,7 +34,7 @@ pub fn candidates(config: &PodsConfig, directory: &PodDirectory, resource: Resou
 }
 
 fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Resource) -> Candidate {
-    let (used, containers) = used(pod, sandbox, paths, resource);
+    let (used, containers) = measure_usage(pod, sandbox, paths, resource);
     let spec = pod.object.spec.clone().unwrap_or_default();
     let requested = pod_total(&json!(*pod.object), "requests").get(resource.name()).map_or(0, Quantity::value);
     let requested = requested.saturating_add(overhead(&pod.object, resource.name()));
@@ -57,7 +57,12 @@ fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths
 }
 
 /// The pod's total usage, and per-container usage where available.
-fn used(pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Resource) -> (u64, BTreeMap<String, u64>) {
+fn measure_usage(
+    pod: &PodSnapshot,
+    sandbox: &RuntimePod,
+    paths: &PodPaths,
+    resource: Resource,
+) -> (u64, BTreeMap<String, u64>) {
     let of_disk = |part: fn(DiskUsage) -> u64| {
         let spec = pod.object.spec.as_ref();
         let volumes =

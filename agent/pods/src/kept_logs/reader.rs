@@ -193,7 +193,9 @@ impl Reader {
     fn advance(&mut self, mut run: OpenRun) -> io::Result<()> {
         let may_grow = !self.is_last_round() && self.growing.contains(&run.id);
         match run.next(may_grow)? {
-            Some(line) => drop(self.merging.insert((line.time, run.id.clone()), (line, run))),
+            Some(line) => {
+                self.merging.insert((line.time, run.id.clone()), (line, run));
+            }
             None if may_grow => self.idle.push(run),
             None => {}
         }

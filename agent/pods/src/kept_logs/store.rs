@@ -180,7 +180,7 @@ impl KeptLogs {
 
     /// Lists all files, and removes the directories that have none.
     fn list(&self) -> io::Result<Vec<KeptFile>> {
-        let mut all = Vec::new();
+        let mut runs = Vec::new();
         for namespace_dir in entries(&self.dir)? {
             let namespace = namespace_dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
 
@@ -198,11 +198,11 @@ impl KeptLogs {
                     let found = path.metadata()?;
                     let bytes = found.len() + facts_bytes / count;
                     let namespace = namespace.clone();
-                    all.push(KeptFile { namespace, path, kept_at: found.modified()?, attempt, rotation, bytes });
+                    runs.push(KeptFile { namespace, path, kept_at: found.modified()?, attempt, rotation, bytes });
                 }
             }
         }
-        Ok(all)
+        Ok(runs)
     }
 
     fn remove(&self, file: &KeptFile) -> io::Result<()> {

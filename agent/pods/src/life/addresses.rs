@@ -22,8 +22,8 @@ impl From<String> for PodIps {
 }
 
 impl From<PodIps> for String {
-    fn from(all: PodIps) -> String {
-        all.texts().join(",")
+    fn from(ips: PodIps) -> String {
+        ips.texts().join(",")
     }
 }
 

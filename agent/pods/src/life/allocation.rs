@@ -83,9 +83,9 @@ impl AllocationLedger {
         let reject = |reason: &str, message: String| Err(ResizeRejection { reason: reason.into(), message });
         let capacity = Requests { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
 
-        for (name, of) in [MEMORY, CPU] {
-            let requested = of(wanted);
-            let capacity = of(&capacity);
+        for (name, amount_of) in [MEMORY, CPU] {
+            let requested = amount_of(wanted);
+            let capacity = amount_of(&capacity);
             if requested > capacity {
                 let detail =
                     format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}");
@@ -93,13 +93,13 @@ impl AllocationLedger {
             }
         }
 
-        let has = self.allocated.get(uid).copied().unwrap_or_default();
-        for (name, of) in [CPU, MEMORY] {
+        let allocated = self.allocated.get(uid).copied().unwrap_or_default();
+        for (name, amount_of) in [CPU, MEMORY] {
             let others = self.allocated.iter().filter(|(other, _)| *other != uid);
-            let used = others.map(|(_, requests)| of(requests)).fold(0, i64::saturating_add);
-            let requested = of(wanted);
-            let capacity = of(&capacity);
-            if requested > of(&has) && requested.saturating_add(used) > capacity {
+            let used = others.map(|(_, requests)| amount_of(requests)).fold(0, i64::saturating_add);
+            let requested = amount_of(wanted);
+            let capacity = amount_of(&capacity);
+            if requested > amount_of(&allocated) && requested.saturating_add(used) > capacity {
                 let detail = format!(
                     "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
                 );
@@ -165,8 +165,8 @@ impl PodAllocation {
     }
 
     /// Records the allocation unconditionally, because the scheduler granted it.
-    pub fn set(&self, has: Requests) {
-        self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, Some(has)));
+    pub fn set(&self, allocated: Requests) {
+        self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, Some(allocated)));
     }
 
     /// Changes the allocation if the resources are free, and otherwise queues the request.

@@ -60,8 +60,10 @@ impl Footprint {
     }
 
     fn shares_a_port(&self, other: &Footprint) -> bool {
-        let both = self.ports.iter().filter_map(|(port, ours)| Some((ours, other.ports.get(port)?)));
-        both.into_iter().any(|(ours, theirs)| ours.contains("") || theirs.contains("") || !ours.is_disjoint(theirs))
+        let shared_ports = self.ports.iter().filter_map(|(port, own_ips)| Some((own_ips, other.ports.get(port)?)));
+        shared_ports.into_iter().any(|(own_ips, other_ips)| {
+            own_ips.contains("") || other_ips.contains("") || !own_ips.is_disjoint(other_ips)
+        })
     }
 }
 
@@ -116,7 +118,12 @@ fn matches(pod: &Pod, node: &Node) -> bool {
 }
 
 /// The rejection for a pod that does not fit, or `None` if it fits.
-fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllocatable<'_>) -> Option<PodOutcome> {
+fn rejection(
+    pod: &Pod,
+    footprint: &Footprint,
+    others: &[&Footprint],
+    offer: &NodeAllocatable<'_>,
+) -> Option<PodOutcome> {
     let end = |reason: &str, detail: &str| {
         Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
@@ -128,11 +135,12 @@ fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllo
 
     let names = BUILTIN_RESOURCES
         .into_iter()
-        .chain(own.requests.keys().map(String::as_str).filter(|name| !BUILTIN_RESOURCES.contains(name)));
+        .chain(footprint.requests.keys().map(String::as_str).filter(|name| !BUILTIN_RESOURCES.contains(name)));
     // A kubelet evicts others for a critical pod. Here it overcommits the node, and node-pressure eviction handles a
     // real shortage.
     for name in names.filter(|_| !is_critical(pod)) {
-        let (Some(requested @ 1..), Some(capacity)) = (own.requests.get(name).copied(), offer.allocatable(name)) else {
+        let (Some(requested @ 1..), Some(capacity)) = (footprint.requests.get(name).copied(), offer.allocatable(name))
+        else {
             continue;
         };
         let used = others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);
@@ -147,7 +155,7 @@ fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllo
     if offer.node.is_some_and(|node| !matches(pod, node)) {
         return end("NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector");
     }
-    if others.iter().any(|other| own.shares_a_port(other)) {
+    if others.iter().any(|other| footprint.shares_a_port(other)) {
         return end(
             "NodePorts",
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports",
@@ -161,23 +169,23 @@ pub type Occupancy = Arc<Mutex<BTreeMap<String, Footprint>>>;
 
 /// One pod's entry in the [`Occupancy`]. Dropping it removes the entry.
 pub struct Occupant {
-    all: Occupancy,
+    occupancy: Occupancy,
     uid: String,
 }
 
 impl Occupant {
-    pub fn new(all: Occupancy, uid: String) -> Occupant {
-        Occupant { all, uid }
+    pub fn new(occupancy: Occupancy, uid: String) -> Occupant {
+        Occupant { occupancy, uid }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Footprint>> {
-        self.all.lock()
+    fn footprints(&self) -> MutexGuard<'_, BTreeMap<String, Footprint>> {
+        self.occupancy.lock()
     }
 
     /// Registers the pod if it fits, or returns the rejection.
     pub fn admit(&self, pod: &Pod, offer: &NodeAllocatable<'_>, desired: &DesiredState) -> Option<PodOutcome> {
-        let own = Footprint::of(pod);
-        let mut all = self.all();
+        let footprint = Footprint::of(pod);
+        let mut footprints = self.footprints();
 
         // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be
         // stopping.
@@ -186,22 +194,22 @@ impl Occupant {
             let phase = listed.map(|listed| listed.status.as_ref().and_then(|status| status.phase.as_deref()));
             phase.map_or(!desired.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
         };
-        let others = all.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
+        let others = footprints.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
 
-        let end = rejection(pod, &own, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
+        let end = rejection(pod, &footprint, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
         if end.is_none() {
-            all.insert(self.uid.clone(), own);
+            footprints.insert(self.uid.clone(), footprint);
         }
         end
     }
 
     /// Registers a pod that was admitted earlier, or records its resize.
     pub fn set(&self, footprint: Footprint) {
-        self.all().insert(self.uid.clone(), footprint);
+        self.footprints().insert(self.uid.clone(), footprint);
     }
 
     pub fn release(&self) {
-        self.all().remove(&self.uid);
+        self.footprints().remove(&self.uid);
     }
 }
 

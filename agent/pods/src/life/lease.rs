@@ -146,7 +146,7 @@ impl LeaseHolder {
     /// after which this returns.
     pub async fn run<F: Future<Output = ()>>(mut self, sandbox: RuntimePod, confirm: impl Fn(Option<String>) -> F) {
         let is_old_helper =
-            sandbox.watch().wait_for(|state| state.synced || state.gone).await.is_ok_and(|s| s.lease.is_none());
+            sandbox.watch().wait_for(|state| state.synced || state.gone).await.is_ok_and(|state| state.lease.is_none());
 
         // The state and deadline last sent to the helper.
         let mut sent = (LeaseIntent::Unknown, 0);

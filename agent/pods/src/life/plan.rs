@@ -70,7 +70,7 @@ impl Plan {
     }
 
     /// Returns true if `at_ms` has passed, and otherwise schedules a wakeup.
-    fn reached(&mut self, at_ms: u64, now_ms: u64) -> bool {
+    fn has_reached(&mut self, at_ms: u64, now_ms: u64) -> bool {
         if at_ms > now_ms {
             self.wake(at_ms);
         }
@@ -79,7 +79,7 @@ impl Plan {
 
     /// The same for a retry. One that is further away than any backoff dates from before the clock was set back.
     fn due(&mut self, at_ms: u64, now_ms: u64) -> bool {
-        at_ms.saturating_sub(now_ms) > crate::life::backoff::RESET_AFTER_MS || self.reached(at_ms, now_ms)
+        at_ms.saturating_sub(now_ms) > crate::life::backoff::RESET_AFTER_MS || self.has_reached(at_ms, now_ms)
     }
 }
 
@@ -104,21 +104,21 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
         return plan;
     }
 
-    let deleted = desired.removed || desired.pod.metadata.deletion_timestamp.is_some();
-    if !deleted
+    let is_deleted = desired.removed || desired.pod.metadata.deletion_timestamp.is_some();
+    if !is_deleted
         && observed.end.is_none()
         && let Some(limit) = spec.active_deadline_seconds
     {
         let deadline = observed.start_ms.saturating_add((limit.max(0) as u64).saturating_mul(1000));
-        if plan.reached(deadline, now_ms) {
+        if plan.has_reached(deadline, now_ms) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
             plan.actions.push(Action::End(PodOutcome { failed: true, reason: "DeadlineExceeded".into(), message }));
             return plan;
         }
     }
 
-    if deleted || observed.end.is_some() {
-        stop(&mut plan, desired, spec, observed, deleted);
+    if is_deleted || observed.end.is_some() {
+        stop(&mut plan, desired, spec, observed, is_deleted);
         return plan;
     }
 
@@ -258,8 +258,8 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
 }
 
 fn replace_if_changed(plan: &mut Plan, spec: &PodSpec, container: &Container, state: &ContainerObserved) {
-    let changed = container.image.as_ref().is_some_and(|image| *image != state.image);
-    if changed && matches!(state.stage, Stage::Running { killing: false, .. }) {
+    let has_new_image = container.image.as_ref().is_some_and(|image| *image != state.image);
+    if has_new_image && matches!(state.stage, Stage::Running { killing: false, .. }) {
         let grace_seconds = spec.termination_grace_period_seconds.unwrap_or(30).max(0) as u64;
         plan.actions.push(Action::Replace { name: container.name.clone(), grace_seconds });
     }
@@ -272,8 +272,8 @@ fn finish_if_done(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod) {
         seen.exit().map(|exit| exit.code).filter(|code| !restarts(spec, &container.name, *code))
     };
     if let Some(codes) = spec.containers.iter().map(code).collect::<Option<Vec<i32>>>() {
-        let failed = codes.iter().any(|code| *code != 0);
-        end(plan, observed, PodOutcome { failed, reason: String::new(), message: String::new() });
+        let has_failed = codes.iter().any(|code| *code != 0);
+        end(plan, observed, PodOutcome { failed: has_failed, reason: String::new(), message: String::new() });
     }
 }
 
@@ -291,10 +291,10 @@ pub fn grace_seconds(pod: &Pod) -> u64 {
 }
 
 fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &ObservedPod, deleted: bool) {
-    let evicted = observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
+    let is_evicted = observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
     let grace_seconds = match observed.grace_seconds_max {
         Some(most) => grace_seconds(desired.pod).min(most),
-        None if evicted => EVICTED_GRACE_SECONDS,
+        None if is_evicted => EVICTED_GRACE_SECONDS,
         None => grace_seconds(desired.pod),
     };
 
@@ -306,17 +306,17 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
     let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| &container.name);
     let main = spec.containers.iter().chain(init().filter(|container| !is_sidecar(container)));
 
-    let mut waiting = false;
+    let mut is_waiting = false;
     for name in main.map(|container| &container.name).chain(ephemeral).filter(active) {
-        waiting = true;
+        is_waiting = true;
         kill(plan, name);
     }
     let mut sidecars = init().rev().filter(|container| is_sidecar(container)).map(|container| &container.name);
-    if !waiting && let Some(name) = sidecars.find(active) {
-        waiting = true;
+    if !is_waiting && let Some(name) = sidecars.find(active) {
+        is_waiting = true;
         kill(plan, name);
     }
-    if waiting {
+    if is_waiting {
         return;
     }
 

@@ -15,9 +15,11 @@ pub const POD: &str = "";
 
 /// The resources in the pod spec.
 pub fn requested_resources(pod: &Pod) -> ByContainer {
-    let own =
+    let by_container =
         containers(pod).map(|container| (container.name.clone(), container.resources.clone().unwrap_or_default()));
-    own.chain(pod_level(pod).map(|pod_level_resources| (POD.to_owned(), pod_level_resources.clone()))).collect()
+    by_container
+        .chain(pod_level(pod).map(|pod_level_resources| (POD.to_owned(), pod_level_resources.clone())))
+        .collect()
 }
 
 /// Whether the spec matches the allocation.
@@ -51,7 +53,7 @@ pub fn needs_restart(container: &Container, from: &ResourceRequirements, to: &Re
 }
 
 /// `Pod resize started: {"containers":[...],"generation":2}`: the message of events about a resize.
-pub fn message(pod: &Pod, what: &str, error: &str) -> String {
+pub fn message(pod: &Pod, prefix: &str, error: &str) -> String {
     #[derive(Serialize)]
     struct ContainerSummary<'a> {
         name: &'a str,
@@ -73,15 +75,15 @@ pub fn message(pod: &Pod, what: &str, error: &str) -> String {
         ContainerSummary { name: &container.name, resources: container.resources.as_ref() }
     }
 
-    let Some(spec) = &pod.spec else { return what.to_owned() };
-    let all = PodSummary {
+    let Some(spec) = &pod.spec else { return prefix.to_owned() };
+    let pod_summary = PodSummary {
         init_containers: spec.init_containers.iter().flatten().map(summary).collect(),
         containers: spec.containers.iter().map(summary).collect(),
         resources: spec.resources.as_ref(),
         generation: pod.metadata.generation.unwrap_or(0),
         error,
     };
-    format!("{what}: {}", skiff_json::to_string(&all).unwrap_or_default())
+    format!("{prefix}: {}", skiff_json::to_string(&pod_summary).unwrap_or_default())
 }
 
 #[cfg(test)]

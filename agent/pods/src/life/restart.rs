@@ -38,7 +38,7 @@ pub fn restart_all_at_ms(spec: &PodSpec, observed: &ObservedPod) -> Option<u64> 
 
 /// Resets exited containers that must run again, after a restart rule or in a new sandbox.
 pub fn start_over(spec: &PodSpec, observed: &mut ObservedPod, now_ms: u64) {
-    let all = restart_all_at_ms(spec, observed).is_some();
+    let is_restarting_all = restart_all_at_ms(spec, observed).is_some();
     for (container, init) in non_ephemeral(spec) {
         let Some(seen) = observed.containers.get_mut(&container.name) else { continue };
         let Some(exit) = seen.exit().cloned() else { continue };
@@ -46,7 +46,7 @@ pub fn start_over(spec: &PodSpec, observed: &mut ObservedPod, now_ms: u64) {
         if next == RestartAction::RestartAll {
             seen.backoff.attempt(now_ms);
         }
-        seen.left_behind = !(all || init || next == RestartAction::Restart);
+        seen.left_behind = !(is_restarting_all || init || next == RestartAction::Restart);
         if !seen.left_behind {
             seen.last = Some(exit);
             seen.attempt += 1;
@@ -80,8 +80,8 @@ fn next(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
 
 fn fits(rule: &ContainerRestartRule, code: i32) -> bool {
     let Some(codes) = &rule.exit_codes else { return false };
-    let listed = codes.values.iter().flatten().any(|value| *value == code);
-    codes.operator == if listed { "In" } else { "NotIn" }
+    let is_listed = codes.values.iter().flatten().any(|value| *value == code);
+    codes.operator == if is_listed { "In" } else { "NotIn" }
 }
 
 #[cfg(test)]

@@ -64,17 +64,17 @@ pub fn status(
     // In a pod with init containers, the kubelet reports `PodInitializing` for every container that is not yet created.
     let has_init = spec.init_containers.iter().flatten().next().is_some();
     let list = |containers: &[Container], init: bool| -> Vec<ContainerStatus> {
-        let each = |container: &Container| {
+        let status_of = |container: &Container| {
             let seen = observed.containers.get(&container.name).unwrap_or(&unseen);
-            let again = |code: i32| {
+            let will_restart = |code: i32| {
                 restarts(spec, &container.name, code)
                     && !stays_exited(pod, &container.name, code, seen.restarts)
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };
-            with_allocation(container_status(&id, container, seen, &again, has_init, init), observed)
+            with_allocation(container_status(&id, container, seen, &will_restart, has_init, init), observed)
         };
-        containers.iter().map(each).collect()
+        containers.iter().map(status_of).collect()
     };
     let containers = list(&spec.containers, false);
     let init_containers = list(spec.init_containers.as_deref().unwrap_or_default(), true);
@@ -98,14 +98,14 @@ pub fn status(
         status.message = Some(end.message.clone()).filter(|message| !message.is_empty() && status.reason.is_some());
     }
 
-    let over = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
-    let conditions = Conditions { pod, before, now_ms, over, phase };
-    let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
-    all.extend(conditions.resize(&observed.resize));
-    all.extend(conditions.restarting(restart_all_at_ms(spec, observed).is_some()));
-    all.extend(conditions.leased(observed.lease.as_deref()));
-    conditions.disrupted(observed.disruption.as_deref(), &mut all);
-    status.conditions = Some(all);
+    let is_over = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
+    let conditions = Conditions { pod, before, now_ms, over: is_over, phase };
+    let mut pod_conditions = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
+    pod_conditions.extend(conditions.resize(&observed.resize));
+    pod_conditions.extend(conditions.restarting(restart_all_at_ms(spec, observed).is_some()));
+    pod_conditions.extend(conditions.lease_condition(observed.lease.as_deref()));
+    conditions.add_disruption(observed.disruption.as_deref(), &mut pod_conditions);
+    status.conditions = Some(pod_conditions);
 
     // A pod that was rejected before anything started has no container statuses, so that tools show the pod's reason.
     let has_started = observed.end.is_none() || !observed.containers.is_empty();
@@ -118,9 +118,11 @@ pub fn status(
 
 /// Adds the allocated resources to a created container's status. A stopped container will start with them.
 fn with_allocation(status: ContainerStatus, observed: &ObservedPod) -> ContainerStatus {
-    let Some(given) = observed.given.get(&status.name).filter(|_| status.container_id.is_some()) else { return status };
-    let resources = status.resources.or_else(|| Some(given.clone()));
-    ContainerStatus { allocated_resources: given.requests.clone(), resources, ..status }
+    let Some(allocated) = observed.given.get(&status.name).filter(|_| status.container_id.is_some()) else {
+        return status;
+    };
+    let resources = status.resources.or_else(|| Some(allocated.clone()));
+    ContainerStatus { allocated_resources: allocated.requests.clone(), resources, ..status }
 }
 
 /// The pod's allocated requests, and the resources that are applied.
@@ -131,26 +133,28 @@ fn pod_resources(
     if observed.given.is_empty() {
         return (None, None);
     }
-    let some = |list: BTreeMap<String, Quantity>| Some(list).filter(|list| !list.is_empty());
-    let with = |all| if is_allocated(pod, all) { Cow::Borrowed(pod) } else { Cow::Owned(with_allocated(pod, all)) };
-    let in_force = with(&observed.in_force);
+    let non_empty = |list: BTreeMap<String, Quantity>| Some(list).filter(|list| !list.is_empty());
+    let pod_with = |by_container| {
+        if is_allocated(pod, by_container) { Cow::Borrowed(pod) } else { Cow::Owned(with_allocated(pod, by_container)) }
+    };
+    let in_force = pod_with(&observed.in_force);
     let resources = ResourceRequirements {
-        requests: some(pod_requests(&in_force)),
-        limits: some(pod_limits(&in_force)),
+        requests: non_empty(pod_requests(&in_force)),
+        limits: non_empty(pod_limits(&in_force)),
         claims: None,
     };
-    (some(pod_requests(&with(&observed.given))), Some(resources))
+    (non_empty(pod_requests(&pod_with(&observed.given))), Some(resources))
 }
 
 /// Ephemeral containers never report ready or started.
 fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &ObservedPod) -> Option<Vec<ContainerStatus>> {
     let has_init = spec.init_containers.iter().flatten().next().is_some();
-    let all = spec.ephemeral_containers.iter().flatten().map(|container| {
+    let statuses = spec.ephemeral_containers.iter().flatten().map(|container| {
         let seen = observed.containers.get(&container.name).cloned().unwrap_or_default();
         let status = container_status(id, &ephemeral::container(container), &seen, &|_| false, has_init, false);
         ContainerStatus { ready: false, started: None, ..status }
     });
-    Some(all.collect()).filter(|all: &Vec<_>| !all.is_empty())
+    Some(statuses.collect()).filter(|statuses: &Vec<_>| !statuses.is_empty())
 }
 
 fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[ContainerStatus]) -> &'static str {
@@ -160,16 +164,16 @@ fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[Contai
         return if end.failed { "Failed" } else { "Succeeded" };
     }
 
-    let all_ended = spec
+    let have_all_ended = spec
         .containers
         .iter()
         .all(|container| observed.containers.get(&container.name).is_some_and(|seen| seen.exit().is_some()));
-    if all_ended
+    if have_all_ended
         && pod.metadata.deletion_timestamp.is_some()
         && matches!(observed.sandbox, Sandbox::None | Sandbox::TearingDown)
     {
-        let failed = observed.containers.values().filter_map(ContainerObserved::exit).any(|exit| exit.code != 0);
-        return if failed { "Failed" } else { "Succeeded" };
+        let has_failed = observed.containers.values().filter_map(ContainerObserved::exit).any(|exit| exit.code != 0);
+        return if has_failed { "Failed" } else { "Succeeded" };
     }
 
     let state = |status: &ContainerStatus| status.state.clone().unwrap_or_default();
@@ -187,36 +191,36 @@ fn container_status(
     id: &PodIdentity,
     container: &Container,
     seen: &ContainerObserved,
-    again: &dyn Fn(i32) -> bool,
+    will_restart: &dyn Fn(i32) -> bool,
     has_init: bool,
     init: bool,
 ) -> ContainerStatus {
     let uid = &id.uid;
     // During backoff, the last state is the latest exit.
-    let backs_off = seen.exit().filter(|exit| again(exit.code) && seen.backoff.wait_ms > 0);
+    let backs_off = seen.exit().filter(|exit| will_restart(exit.code) && seen.backoff.wait_ms > 0);
     let state = match (backs_off, &seen.stage) {
         (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, seen.backoff.wait_ms)),
         (None, stage) => container_state(uid, stage, has_init),
     };
 
     let running = matches!(seen.stage, Stage::Running { .. });
-    let known = running || seen.exit().is_some() || seen.last.is_some();
+    let has_run = running || seen.exit().is_some() || seen.last.is_some();
     let attempt_id = format!("skiff://{}", public_id(uid, &container_id(&container.name, seen.attempt)));
     // A regular init container is ready only after it succeeds.
-    let ordinary_init = init && !is_sidecar(container);
-    let completed_init = ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
+    let is_ordinary_init = init && !is_sidecar(container);
+    let is_completed_init = is_ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
     let resources = seen.resources.as_ref().or(container.resources.as_ref()).filter(|_| running);
 
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
         image_id: seen.image_ref.clone(),
-        container_id: known.then_some(attempt_id),
-        ready: completed_init || (running && seen.ready && !ordinary_init),
+        container_id: has_run.then_some(attempt_id),
+        ready: is_completed_init || (running && seen.ready && !is_ordinary_init),
         started: Some(running && seen.started),
         restart_count: seen.restarts as i32,
         state: Some(state),
-        last_state: Some(backs_off.or(seen.last.as_ref()).map(|exit| terminated(uid, exit)).unwrap_or_default()),
+        last_state: Some(backs_off.or(seen.last.as_ref()).map(|exit| terminated_state(uid, exit)).unwrap_or_default()),
         resources: resources.cloned(),
         allocated_resources: resources.and_then(|wanted| wanted.requests.clone()),
         volume_mounts: Some(container.volume_mounts.iter().flatten().map(mount_status).collect())
@@ -236,7 +240,7 @@ fn container_state(uid: &str, stage: &Stage, has_init: bool) -> ContainerState {
             let running = ContainerStateRunning { started_at: Some(time(*started_ms)) };
             ContainerState { running: Some(running), ..ContainerState::default() }
         }
-        Stage::Exited(exit) => terminated(uid, exit),
+        Stage::Exited(exit) => terminated_state(uid, exit),
     }
 }
 
@@ -274,7 +278,7 @@ fn short(wait: std::time::Duration) -> String {
     }
 }
 
-fn terminated(uid: &str, exit: &Exit) -> ContainerState {
+fn terminated_state(uid: &str, exit: &Exit) -> ContainerState {
     let ended = ContainerStateTerminated {
         container_id: Some(format!("skiff://{}", public_id(uid, &exit.id))),
         exit_code: exit.code,
@@ -355,15 +359,15 @@ impl Conditions<'_> {
             )),
         };
 
-        let mut all = vec![
+        let mut pod_conditions = vec![
             self.condition(OWNED_CONDITIONS[0], if ready_to_start { Ok(()) } else { Err(("", String::new())) }),
             self.condition(OWNED_CONDITIONS[1], initialized),
             self.condition(OWNED_CONDITIONS[2], ready),
             self.condition(OWNED_CONDITIONS[3], containers_ready),
             self.condition(OWNED_CONDITIONS[4], Ok(())),
         ];
-        all.extend(self.others().cloned());
-        all
+        pod_conditions.extend(self.others().cloned());
+        pod_conditions
     }
 
     fn over_reason(&self) -> (&'static str, String) {
@@ -373,12 +377,12 @@ impl Conditions<'_> {
     /// Conditions written by other components.
     fn others(&self) -> impl Iterator<Item = &PodCondition> {
         let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let ours = |kind: &str| {
+        let is_owned = |kind: &str| {
             OWNED_CONDITIONS.contains(&kind)
                 || RESIZE.contains(&kind)
                 || [RESTARTING, LEASED, skiff_types::suspicion::SUSPECTED].contains(&kind)
         };
-        written.into_iter().flatten().filter(move |condition| !ours(&condition.type_))
+        written.into_iter().flatten().filter(move |condition| !is_owned(&condition.type_))
     }
 
     /// The conditions for a pending resize and for one in progress.
@@ -402,7 +406,7 @@ impl Conditions<'_> {
     }
 
     /// Confirms a request for a fencing lease to the control plane.
-    fn leased(&self, request: Option<&str>) -> Option<PodCondition> {
+    fn lease_condition(&self, request: Option<&str>) -> Option<PodCondition> {
         let was_reported = self.before.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
         match request {
             Some(request) => Some(self.build(LEASED, "True", "LeaseArmed", request.to_owned())),
@@ -411,10 +415,10 @@ impl Conditions<'_> {
     }
 
     /// Replaces any existing `DisruptionTarget` condition.
-    fn disrupted(&self, cause: Option<&str>, all: &mut Vec<PodCondition>) {
+    fn add_disruption(&self, cause: Option<&str>, pod_conditions: &mut Vec<PodCondition>) {
         let Some(cause) = cause else { return };
-        all.retain(|condition| condition.type_ != DISRUPTED);
-        all.push(self.build(DISRUPTED, "True", "TerminationByKubelet", cause.to_owned()));
+        pod_conditions.retain(|condition| condition.type_ != DISRUPTED);
+        pod_conditions.push(self.build(DISRUPTED, "True", "TerminationByKubelet", cause.to_owned()));
     }
 
     fn condition(&self, kind: &str, holds: Result<(), (&str, String)>) -> PodCondition {
@@ -425,7 +429,12 @@ impl Conditions<'_> {
 
     fn build(&self, kind: &str, value: &str, reason: &str, message: String) -> PodCondition {
         let find = |status: &PodStatus| {
-            status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == value).cloned()
+            status
+                .conditions
+                .iter()
+                .flatten()
+                .find(|condition| condition.type_ == kind && condition.status == value)
+                .cloned()
         };
         // After an agent restart, use the condition in the pod object.
         let existing = find(self.before).or_else(|| self.pod.status.as_ref().and_then(find));

@@ -32,13 +32,13 @@ impl fmt::Display for Reserved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Reserved { cpu_millis, memory_bytes, ephemeral_storage_bytes } = *self;
         let bytes = |bytes: i64| Quantity::from_units(bytes, Format::Binary).to_string();
-        let all = [
+        let amounts = [
             (cpu_millis, format!("cpu={cpu_millis}m")),
             (memory_bytes, format!("memory={}", bytes(memory_bytes))),
             (ephemeral_storage_bytes, format!("ephemeral-storage={}", bytes(ephemeral_storage_bytes))),
         ];
-        let some: Vec<String> = all.into_iter().filter(|(amount, _)| *amount > 0).map(|(_, text)| text).collect();
-        f.write_str(&some.join(","))
+        let parts: Vec<String> = amounts.into_iter().filter(|(amount, _)| *amount > 0).map(|(_, text)| text).collect();
+        f.write_str(&parts.join(","))
     }
 }
 

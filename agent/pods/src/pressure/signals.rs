@@ -102,8 +102,8 @@ impl SignalReadings {
         for (dir, bytes, inodes) in file_systems {
             let Ok(found) = nix::sys::statvfs::statvfs(dir) else { continue };
             let size = found.fragment_size();
-            let all = Amount { available: found.blocks_available() * size, capacity: found.blocks() * size };
-            amounts.insert(bytes, all);
+            let space = Amount { available: found.blocks_available() * size, capacity: found.blocks() * size };
+            amounts.insert(bytes, space);
             amounts.insert(inodes, Amount { available: found.files_available(), capacity: found.files() });
         }
 

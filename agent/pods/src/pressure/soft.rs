@@ -68,9 +68,9 @@ impl ShortageTimers {
 
 impl fmt::Display for GracePeriods {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<_> =
+        let parts: Vec<_> =
             self.0.iter().map(|(signal, period)| format!("{}={}ms", signal.name(), period.as_millis())).collect();
-        f.write_str(&all.join(","))
+        f.write_str(&parts.join(","))
     }
 }
 

@@ -133,8 +133,8 @@ impl fmt::Display for Bound {
 
 impl fmt::Display for Thresholds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<_> = self.texts().map(|(signal, bound)| format!("{signal}<{bound}")).collect();
-        f.write_str(&all.join(","))
+        let parts: Vec<_> = self.texts().map(|(signal, bound)| format!("{signal}<{bound}")).collect();
+        f.write_str(&parts.join(","))
     }
 }
 
@@ -142,7 +142,7 @@ impl FromStr for Thresholds {
     type Err = InvalidThresholds;
 
     fn from_str(text: &str) -> Result<Thresholds, InvalidThresholds> {
-        let mut all = Vec::new();
+        let mut thresholds = Vec::new();
         let mut named = Vec::new();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, bound) = part.split_once('<').ok_or_else(|| InvalidThresholds::Syntax(part.into()))?;
@@ -158,9 +158,9 @@ impl FromStr for Thresholds {
                 bound: bound.into(),
                 cause,
             })?;
-            all.extend(bound.map(|bound| (signal, bound)));
+            thresholds.extend(bound.map(|bound| (signal, bound)));
         }
-        Ok(Thresholds(all))
+        Ok(Thresholds(thresholds))
     }
 }
 

@@ -95,7 +95,7 @@ impl HttpGet {
             let is_redirect = matches!(response.status.as_u16(), 301 | 302 | 303 | 307 | 308);
             let Some(location) = response.location.as_deref().filter(|_| is_redirect) else { return Ok(response) };
             let invalid = || format!("{}: invalid Location header {location:.200}", get.describe(target));
-            let next = get.redirected(location).ok_or_else(invalid)?;
+            let next = get.follow_redirect(location).ok_or_else(invalid)?;
             if next.host != get.host {
                 return Ok(response);
             }
@@ -105,7 +105,7 @@ impl HttpGet {
     }
 
     /// The request for a `Location`, resolved as in RFC 3986, section 5.2.
-    fn redirected(&self, location: &str) -> Option<HttpGet> {
+    fn follow_redirect(&self, location: &str) -> Option<HttpGet> {
         let mut next = self.clone();
         let mut location = escape(location);
         if location.starts_with("//") {
@@ -143,14 +143,14 @@ impl HttpGet {
         let mut request = Request::get(&self.path);
         for (name, default) in &defaults {
             // An empty value removes the header, except that a request always has a host.
-            match self.headers.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)) {
+            match self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)) {
                 Some((_, value)) if !value.is_empty() || *name != "Host" => {}
                 _ => request = request.header(*name, default),
             }
         }
         let is_default = |name: &str| defaults.iter().any(|(default, _)| default.eq_ignore_ascii_case(name));
-        let own = self.headers.iter().filter(|(name, value)| !value.is_empty() || !is_default(name));
-        own.fold(request, |request, (name, value)| request.header(name, value)).body(Empty::new())
+        let headers = self.headers.iter().filter(|(name, value)| !value.is_empty() || !is_default(name));
+        headers.fold(request, |request, (name, value)| request.header(name, value)).body(Empty::new())
     }
 
     async fn send(&self, target: &ProbeTarget, purpose: &str) -> Result<Response, String> {
@@ -194,7 +194,9 @@ fn without_dot_segments(path: &str) -> String {
     for segment in path.split('/').skip(1) {
         match segment {
             "." => {}
-            ".." => drop(segments.pop()),
+            ".." => {
+                segments.pop();
+            }
             _ => segments.push(segment),
         }
     }
@@ -216,7 +218,7 @@ mod tests {
     #[test]
     fn locations_are_resolved_against_the_request() {
         let check = |location: &str, expect: &str| {
-            let next = get(&[]).redirected(location).unwrap();
+            let next = get(&[]).follow_redirect(location).unwrap();
             assert_eq!(format!("{} {}{}", next.tls, next.authority(), next.path), expect, "{location}");
         };
         check("/c", "false pod:8080/c");
@@ -240,7 +242,7 @@ mod tests {
         assert!(values(&get(&[("User-Agent", "")]), "user-agent").is_empty());
         assert_eq!(values(&get(&[("Host", "")]), "host"), ["pod:8080"]);
         let named = get(&[("Host", "shop.example")]);
-        assert_eq!(values(&named.redirected("/c").unwrap(), "host"), ["shop.example"]);
-        assert_eq!(values(&named.redirected("http://pod:81/").unwrap(), "host"), ["pod:81"]);
+        assert_eq!(values(&named.follow_redirect("/c").unwrap(), "host"), ["shop.example"]);
+        assert_eq!(values(&named.follow_redirect("http://pod:81/").unwrap(), "host"), ["pod:81"]);
     }
 }

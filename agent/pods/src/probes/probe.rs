@@ -105,7 +105,9 @@ pub async fn run(
             Some(probe) => {
                 let _ = watch(ProbeKind::Readiness, probe, &container, &target, age, Some(ready), &updates).await;
             }
-            None => drop(updates.send(ProbeUpdate::Ready(true)).await),
+            None => {
+                let _ = updates.send(ProbeUpdate::Ready(true)).await;
+            }
         }
     };
 
@@ -153,8 +155,8 @@ async fn watch(
     let mut streak = Streak::default();
     // Extra checks with increasing delays run during the first period, so that readiness is detected quickly. Their
     // failures are ignored.
-    let eager = kind != ProbeKind::Liveness;
-    let mut pause = if eager { period.min(EAGER_RETRY_DELAY) } else { period };
+    let is_eager = kind != ProbeKind::Liveness;
+    let mut pause = if is_eager { period.min(EAGER_RETRY_DELAY) } else { period };
     let mut due = Instant::now();
     loop {
         let result = match &check {

@@ -39,8 +39,8 @@ pub struct HostSecurity {
 impl HostSecurity {
     /// Detects the current state. selinuxfs(5) is mounted when SELinux is enabled.
     pub fn read() -> HostSecurity {
-        let has = |path: &str| std::path::Path::new(path).exists();
-        HostSecurity { selinux: has("/sys/fs/selinux/enforce"), apparmor: has("/sys/kernel/security/apparmor") }
+        let exists = |path: &str| std::path::Path::new(path).exists();
+        HostSecurity { selinux: exists("/sys/fs/selinux/enforce"), apparmor: exists("/sys/kernel/security/apparmor") }
     }
 }
 
@@ -81,8 +81,8 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
 
 /// Returns an error if the container uses an unsupported setting.
 pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
-    let own = container.security_context.as_ref();
-    if own.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked")
+    let container_context = container.security_context.as_ref();
+    if container_context.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked")
         && !has_user_namespace(pod)
     {
         return Err("procMount: Unmasked needs hostUsers: false".into());
@@ -123,8 +123,8 @@ fn is_any_set(fields: &[&Option<String>]) -> bool {
 
 fn has_selinux(spec: &PodSpec) -> bool {
     let is_set = |options: &SELinuxOptions| is_any_set(&[&options.user, &options.role, &options.type_, &options.level]);
-    let own = spec.security_context.iter().map(|context| &context.se_linux_options);
-    own.chain(contexts(spec).map(|context| &context.se_linux_options)).flatten().any(is_set)
+    let pod_options = spec.security_context.iter().map(|context| &context.se_linux_options);
+    pod_options.chain(contexts(spec).map(|context| &context.se_linux_options)).flatten().any(is_set)
 }
 
 fn has_windows_options(spec: &PodSpec) -> bool {
@@ -136,8 +136,8 @@ fn has_windows_options(spec: &PodSpec) -> bool {
                 &options.run_as_user_name,
             ])
     };
-    let own = spec.security_context.iter().map(|context| &context.windows_options);
-    own.chain(contexts(spec).map(|context| &context.windows_options)).flatten().any(is_set)
+    let pod_options = spec.security_context.iter().map(|context| &context.windows_options);
+    pod_options.chain(contexts(spec).map(|context| &context.windows_options)).flatten().any(is_set)
 }
 
 fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
@@ -146,12 +146,12 @@ fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
         let name = skiff_runtime::sysctl::dotted(&sysctl.name);
         let forbidden = |detail: &str| Err(format!("forbidden sysctl: {:?} {detail}", sysctl.name));
 
-        let known = SAFE_SYSCTLS.contains(&name.as_str())
+        let is_known = SAFE_SYSCTLS.contains(&name.as_str())
             || allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
                 None => name == *pattern,
             });
-        if !known {
+        if !is_known {
             return forbidden("not allowlisted");
         }
 

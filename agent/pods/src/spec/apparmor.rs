@@ -34,9 +34,9 @@ pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileR
         "runtime/default" => ProfileRequest::Profile(DEFAULT),
         other => ProfileRequest::Profile(other.strip_prefix("localhost/").unwrap_or(other)),
     });
-    let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    let container_context = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
-    own.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(ProfileRequest::Unspecified)
+    container_context.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(ProfileRequest::Unspecified)
 }
 
 /// Resolves a request against the [`loaded`] profiles.
@@ -45,14 +45,17 @@ pub fn profile(
     privileged: bool,
     loaded: Option<&str>,
 ) -> Result<Option<String>, String> {
-    let has = |name: &str| {
-        loaded.unwrap_or_default().lines().any(|line| line.rsplit_once(" (").is_some_and(|(its, _)| its == name))
+    let is_loaded = |name: &str| {
+        loaded
+            .unwrap_or_default()
+            .lines()
+            .any(|line| line.rsplit_once(" (").is_some_and(|(profile, _)| profile == name))
     };
     match requested_profile {
         ProfileRequest::Unconfined => Ok(None),
         ProfileRequest::Unspecified | ProfileRequest::Profile(DEFAULT) if privileged => Ok(None),
-        ProfileRequest::Unspecified => Ok(has(DEFAULT).then(|| DEFAULT.into())),
-        ProfileRequest::Profile(name) if has(name) => Ok(Some(name.into())),
+        ProfileRequest::Unspecified => Ok(is_loaded(DEFAULT).then(|| DEFAULT.into())),
+        ProfileRequest::Profile(name) if is_loaded(name) => Ok(Some(name.into())),
         ProfileRequest::Profile(_) if loaded.is_none() => {
             Err("AppArmor is not enabled on the host; use type Unconfined".into())
         }

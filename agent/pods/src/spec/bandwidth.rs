@@ -6,7 +6,9 @@ use skiff_types::quantity::Quantity;
 /// The ingress and egress limits in bits per second. The error names the invalid annotation.
 pub fn of(pod: &Pod) -> Result<[Option<u64>; 2], String> {
     let read = |key: &str| {
-        let Some(text) = pod.metadata.annotations.as_ref().and_then(|all| all.get(key)) else { return Ok(None) };
+        let Some(text) = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key)) else {
+            return Ok(None);
+        };
         match Quantity::parse(text).map(|amount| amount.value()) {
             Ok(bits @ 1000..=1_000_000_000_000_000) => Ok(Some(bits.unsigned_abs())),
             _ => Err(format!("the annotation {key} is {text:?}: use bits per second from 1k to 1P, such as 10M")),

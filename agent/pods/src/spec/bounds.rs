@@ -18,9 +18,9 @@ pub struct ContainerDefaults {
 
 impl ContainerDefaults {
     /// `memory.high` as in KEP-2570, or 0 for none. A container whose request equals its limit is not throttled.
-    pub fn memory_high_bytes(self, given: &ResourceRequirements, node: NodeCapacity) -> u64 {
-        let limit = amount(given.limits.as_ref(), "memory").filter(|limit| *limit > 0);
-        let request = amount(given.requests.as_ref(), "memory").or(limit).unwrap_or(0);
+    pub fn memory_high_bytes(self, resources: &ResourceRequirements, node: NodeCapacity) -> u64 {
+        let limit = amount(resources.limits.as_ref(), "memory").filter(|limit| *limit > 0);
+        let request = amount(resources.requests.as_ref(), "memory").or(limit).unwrap_or(0);
         let headroom = limit.unwrap_or(node.memory_bytes).saturating_sub(request);
         self.memory_throttling
             .filter(|_| headroom > 0)

@@ -18,30 +18,31 @@ pub const FILES_BYTES_MAX: usize = 64 << 20;
 /// The remaining bytes that may be generated.
 #[derive(Debug, Clone)]
 pub struct Budget {
-    what: &'static str,
+    subject: &'static str,
     limit: usize,
     left: Cell<usize>,
 }
 
 impl Budget {
-    /// `what` names the subject in the error.
-    pub fn new(what: &'static str, limit: usize) -> Budget {
-        Budget { what, limit, left: Cell::new(limit) }
+    /// `subject` is named in the error.
+    pub fn new(subject: &'static str, limit: usize) -> Budget {
+        Budget { subject, limit, left: Cell::new(limit) }
     }
 
     /// One container's share of its pod's budget.
-    pub fn of_container(what: &'static str, pod: &Pod) -> Budget {
+    pub fn of_container(subject: &'static str, pod: &Pod) -> Budget {
         let count = pod.spec.as_ref().map_or(0, |spec| {
             spec.containers.len()
                 + spec.init_containers.iter().flatten().count()
                 + spec.ephemeral_containers.iter().flatten().count()
         });
-        Budget::new(what, CONTAINER_BYTES_MAX.min(POD_BYTES_MAX / count.max(1)))
+        Budget::new(subject, CONTAINER_BYTES_MAX.min(POD_BYTES_MAX / count.max(1)))
     }
 
     pub fn charge(&self, bytes: usize) -> Result<(), String> {
         let left = self.left.get().checked_sub(bytes);
-        let exceeded = || format!("{} would exceed the limit of {} bytes; refer to less data", self.what, self.limit);
+        let exceeded =
+            || format!("{} would exceed the limit of {} bytes; refer to less data", self.subject, self.limit);
         self.left.set(left.ok_or_else(exceeded)?);
         Ok(())
     }
@@ -53,7 +54,7 @@ impl Budget {
         let error = Cell::new(None);
         let expanded = skiff_types::expand::expand(head, |name| {
             let value = lookup(name)?;
-            self.charge(value.len()).map(|()| value.to_owned()).map_err(|why| error.set(Some(why))).ok()
+            self.charge(value.len()).map(|()| value.to_owned()).map_err(|reason| error.set(Some(reason))).ok()
         });
         error.take().map_or_else(|| Ok(expanded + &tail.replace("$$", "$")), Err)
     }

@@ -11,7 +11,7 @@ use skiff_types::compose::{self, DEVICES, DOCKER_NETWORK, RESTART};
 
 /// The value of an annotation, or an empty string.
 fn annotation<'p>(pod: &'p Pod, key: &str) -> &'p str {
-    pod.metadata.annotations.as_ref().and_then(|all| all.get(key)).map_or("", String::as_str)
+    pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key)).map_or("", String::as_str)
 }
 
 /// The value for a container or volume in an annotation of `NAME=VALUE` pairs.

@@ -31,7 +31,7 @@ pub fn environment(
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
     for service in linked_services(&desired.services, namespace, links) {
         let variables = service_variables(service).into_iter().try_for_each(|(name, value)| env.set(name, value));
-        variables.map_err(|why| format!("{why}, or set enableServiceLinks: false"))?;
+        variables.map_err(|reason| format!("{reason}, or set enableServiceLinks: false"))?;
     }
 
     for source in container.env_from.iter().flatten() {
@@ -64,7 +64,7 @@ pub fn environment(
 
     for variable in container.env.iter().flatten() {
         let value = match &variable.value_from {
-            Some(source) => match referenced(pod, container, source, desired, situation, node)? {
+            Some(source) => match resolve_reference(pod, container, source, desired, situation, node)? {
                 Some(value) => value,
                 None => continue,
             },
@@ -103,7 +103,7 @@ impl Environment {
     }
 }
 
-fn referenced(
+fn resolve_reference(
     pod: &Pod,
     container: &Container,
     source: &EnvVarSource,
@@ -120,43 +120,43 @@ fn referenced(
     if let Some(reference) = &source.resource_field_ref {
         let other = reference.container_name.as_deref().filter(|name| !name.is_empty());
         let spec = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        let of = match other {
+        let target = match other {
             Some(name) => spec
                 .into_iter()
                 .find(|container| container.name == name)
                 .ok_or_else(|| format!("container {name:?} not found"))?,
             None => container,
         };
-        let of = inherit_limits(of, pod);
-        return resource_field(&of, &reference.resource, reference.divisor.as_ref(), node).map(Some);
+        let target = inherit_limits(target, pod);
+        return resource_field(&target, &reference.resource, reference.divisor.as_ref(), node).map(Some);
     }
 
     if let Some(reference) = &source.config_map_key_ref {
-        let optional = reference.optional == Some(true);
+        let is_optional = reference.optional == Some(true);
         let Some(map) = desired.config_maps.get(&(namespace.clone(), reference.name.clone())) else {
-            return if optional { Ok(None) } else { Err(format!("configmap {:?} not found", reference.name)) };
+            return if is_optional { Ok(None) } else { Err(format!("configmap {:?} not found", reference.name)) };
         };
         return match map.data.as_ref().and_then(|data| data.get(&reference.key)) {
             Some(value) => Ok(Some(value.clone())),
-            None if optional => Ok(None),
+            None if is_optional => Ok(None),
             None => Err(format!("couldn't find key {} in ConfigMap {namespace}/{}", reference.key, reference.name)),
         };
     }
 
     if let Some(reference) = &source.secret_key_ref {
-        let optional = reference.optional == Some(true);
+        let is_optional = reference.optional == Some(true);
         let Some(secret) = desired.secrets.get(&(namespace.clone(), reference.name.clone())) else {
-            return if optional { Ok(None) } else { Err(format!("secret {:?} not found", reference.name)) };
+            return if is_optional { Ok(None) } else { Err(format!("secret {:?} not found", reference.name)) };
         };
         return match secret.data.as_ref().and_then(|data| data.get(&reference.key)) {
             Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
-            None if optional => Ok(None),
+            None if is_optional => Ok(None),
             None => Err(format!("couldn't find key {} in Secret {namespace}/{}", reference.key, reference.name)),
         };
     }
 
-    let empty = *source == EnvVarSource::default();
-    if empty { Ok(Some(String::new())) } else { Err("unsupported env source".into()) }
+    let is_empty = *source == EnvVarSource::default();
+    if is_empty { Ok(Some(String::new())) } else { Err("unsupported env source".into()) }
 }
 
 /// The Services that a pod gets variables for: the API server's, and those of its namespace if `links` is set.

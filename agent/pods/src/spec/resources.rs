@@ -26,7 +26,7 @@ pub fn amount(list: Option<&List>, name: &str) -> Option<i64> {
 }
 
 /// A container's request and limit. An unset request defaults to the limit.
-fn of(container: &ResourceRequirements, name: &str) -> (Option<i64>, Option<i64>) {
+fn request_and_limit(container: &ResourceRequirements, name: &str) -> (Option<i64>, Option<i64>) {
     let limit = amount(container.limits.as_ref(), name);
     (amount(container.requests.as_ref(), name).or(limit), limit)
 }
@@ -38,7 +38,7 @@ pub fn container_resources(container: &Container) -> Resources {
 
 /// The cgroup settings for these requests and limits.
 pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
-    let (cpu_request, cpu_limit) = of(wanted, "cpu");
+    let (cpu_request, cpu_limit) = request_and_limit(wanted, "cpu");
     let memory = amount(wanted.limits.as_ref(), "memory").unwrap_or(0);
     Resources {
         cpu_shares: shares(cpu_request.unwrap_or(0)),
@@ -62,8 +62,9 @@ pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
 /// The pod's `requests` or `limits`: its own where it has them, else its containers' together. Without overhead.
 fn totals(pod: &Pod, key: &str) -> BTreeMap<String, Parsed> {
     let Some(spec) = &pod.spec else { return BTreeMap::new() };
-    let slim = |all: &[Container]| -> Vec<_> {
-        all.iter()
+    let slim = |containers: &[Container]| -> Vec<_> {
+        containers
+            .iter()
             .map(|container| json!({"resources": container.resources, "restartPolicy": container.restart_policy}))
             .collect()
     };
@@ -75,9 +76,9 @@ fn totals(pod: &Pod, key: &str) -> BTreeMap<String, Parsed> {
 /// Everything that the pod requests of its node, overhead included.
 pub fn pod_requests(pod: &Pod) -> List {
     let mut total = totals(pod, "requests");
-    for (name, more) in pod.spec.iter().flat_map(|spec| spec.overhead.iter().flatten()) {
-        let Ok(more) = Parsed::parse(&more.0) else { continue };
-        let sum = total.remove(name).map_or(more, |own| own + more);
+    for (name, overhead) in pod.spec.iter().flat_map(|spec| spec.overhead.iter().flatten()) {
+        let Ok(overhead) = Parsed::parse(&overhead.0) else { continue };
+        let sum = total.remove(name).map_or(overhead, |amount| amount + overhead);
         total.insert(name.clone(), sum);
     }
     total.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
@@ -85,11 +86,12 @@ pub fn pod_requests(pod: &Pod) -> List {
 
 /// The pod's limits: the pod-level ones, or the sum if every container has one.
 pub fn pod_limits(pod: &Pod) -> List {
-    let has = |resources: Option<&ResourceRequirements>, name: &str| {
+    let has_limit = |resources: Option<&ResourceRequirements>, name: &str| {
         resources.and_then(|resources| amount(resources.limits.as_ref(), name)).is_some_and(|limit| limit > 0)
     };
     let holds = |name: &str| {
-        has(pod_level(pod), name) || containers(pod).all(|container| has(container.resources.as_ref(), name))
+        has_limit(pod_level(pod), name)
+            || containers(pod).all(|container| has_limit(container.resources.as_ref(), name))
     };
     let limits = totals(pod, "limits").into_iter().filter(|(name, _)| holds(name));
     limits.map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
@@ -101,11 +103,16 @@ pub fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
 }
 
 /// A container's resources, with unset CPU and memory limits inherited from the pod.
-pub fn with_pod_limits(own: &ResourceRequirements, pod: Option<&ResourceRequirements>) -> ResourceRequirements {
-    let mut resources = own.clone();
+pub fn with_pod_limits(
+    container_resources: &ResourceRequirements,
+    pod: Option<&ResourceRequirements>,
+) -> ResourceRequirements {
+    let mut resources = container_resources.clone();
     for name in ["cpu", "memory"] {
         let inherited = pod.and_then(|pod| pod.limits.as_ref()?.get(name));
-        if let Some(limit) = inherited.filter(|_| amount(own.limits.as_ref(), name).is_none_or(|limit| limit == 0)) {
+        if let Some(limit) =
+            inherited.filter(|_| amount(container_resources.limits.as_ref(), name).is_none_or(|limit| limit == 0))
+        {
             resources.limits.get_or_insert_default().insert(name.into(), limit.clone());
             // An inherited limit implies no request.
             resources.requests.get_or_insert_default().entry(name.into()).or_insert(Quantity("0".into()));
@@ -116,13 +123,13 @@ pub fn with_pod_limits(own: &ResourceRequirements, pod: Option<&ResourceRequirem
 
 /// A container with nothing but its resources, as in [`with_pod_limits`].
 pub fn inherit_limits(container: &Container, pod: &Pod) -> Container {
-    let own = container.resources.clone().unwrap_or_default();
-    Container { resources: Some(with_pod_limits(&own, pod_level(pod))), ..Container::default() }
+    let resources = container.resources.clone().unwrap_or_default();
+    Container { resources: Some(with_pod_limits(&resources, pod_level(pod))), ..Container::default() }
 }
 
 /// The pod's cgroup: the weight of its requests and, if it has pod-level resources, its limits.
 pub fn pod_resources(pod: &Pod) -> Resources {
-    let cpu_request = pod_level(pod).and_then(|own| of(own, "cpu").0);
+    let cpu_request = pod_level(pod).and_then(|pod_resources| request_and_limit(pod_resources, "cpu").0);
     let limit = |name| Some(pod_level(pod).and_then(|_| pod_limit(pod, name))?.saturating_add(overhead(pod, name)));
     let total = totals(pod, "requests").get("cpu").map(|total| total.milli_value());
     Resources {
@@ -153,9 +160,10 @@ fn shares(millis: i64) -> u64 {
 pub fn qos_class(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
     // Pod-level resources take precedence over those of containers.
-    let has_own = |own: &&ResourceRequirements| own.requests.is_some() || own.limits.is_some();
-    let all: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(has_own) {
-        Some(own) => vec![Some(own)],
+    let has_own =
+        |pod_resources: &&ResourceRequirements| pod_resources.requests.is_some() || pod_resources.limits.is_some();
+    let requirements: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(has_own) {
+        Some(pod_resources) => vec![Some(pod_resources)],
         None => spec
             .containers
             .iter()
@@ -166,20 +174,23 @@ pub fn qos_class(pod: &Pod) -> &'static str {
 
     let set =
         |list: Option<&List>| ["cpu", "memory"].iter().any(|name| amount(list, name).is_some_and(|amount| amount > 0));
-    let any = all.iter().flatten().any(|r| set(r.requests.as_ref()) || set(r.limits.as_ref()));
-    if !any {
+    let has_any = requirements
+        .iter()
+        .flatten()
+        .any(|resources| set(resources.requests.as_ref()) || set(resources.limits.as_ref()));
+    if !has_any {
         return "BestEffort";
     }
 
-    let guaranteed = all.iter().all(|resources| {
+    let is_guaranteed = requirements.iter().all(|resources| {
         resources.is_some_and(|wanted| {
             ["cpu", "memory"].iter().all(|name| {
-                let (request, limit) = of(wanted, name);
+                let (request, limit) = request_and_limit(wanted, name);
                 limit.is_some_and(|limit| limit > 0) && request == limit
             })
         })
     });
-    if guaranteed { "Guaranteed" } else { "Burstable" }
+    if is_guaranteed { "Guaranteed" } else { "Burstable" }
 }
 
 /// The OOM score adjustment. Containers with smaller memory requests are killed first.
@@ -190,13 +201,13 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let own = |container: &Container| {
-                container.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0)
+            let memory_request = |container: &Container| {
+                container.resources.as_ref().and_then(|wanted| request_and_limit(wanted, "memory").0).unwrap_or(0)
             };
             // Pod-level requests in excess of the containers' requests are shared equally among the containers.
-            let overall = pod_level(pod).and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
-            let rest = containers(pod).map(own).fold(overall, i64::saturating_sub).max(0);
-            let request = own(container).saturating_add(rest / containers(pod).count().max(1) as i64);
+            let overall = pod_level(pod).and_then(|wanted| request_and_limit(wanted, "memory").0).unwrap_or(0);
+            let rest = containers(pod).map(memory_request).fold(overall, i64::saturating_sub).max(0);
+            let request = memory_request(container).saturating_add(rest / containers(pod).count().max(1) as i64);
             let part = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
             (1000 - part).clamp(3, 999) as i32
         }
@@ -223,7 +234,7 @@ pub fn resource_field(
 
     let value = match kind {
         "limits" => wanted.and_then(|wanted| amount(wanted.limits.as_ref(), name)).unwrap_or(overall),
-        "requests" => wanted.and_then(|wanted| of(wanted, name).0).unwrap_or(0),
+        "requests" => wanted.and_then(|wanted| request_and_limit(wanted, name).0).unwrap_or(0),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
 

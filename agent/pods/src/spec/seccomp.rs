@@ -7,20 +7,22 @@ use skiff_runtime::SeccompProfile;
 
 /// Loads the container's profile from `dir`, if it requests one.
 pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<SeccompProfile>, String> {
-    let Some(name) = named(pod, container)? else { return Ok(None) };
+    let Some(name) = profile_name(pod, container)? else { return Ok(None) };
     let file = dir.join(name);
     let json = std::fs::read(&file).map_err(|error| error.to_string());
     let profile = json.and_then(|json| SeccompProfile::parse(&json).map_err(|error| error.to_string()));
-    profile.map(Some).map_err(|why| format!("cannot load seccomp profile {file:?}: {why}"))
+    profile.map(Some).map_err(|reason| format!("cannot load seccomp profile {file:?}: {reason}"))
 }
 
 /// The container's profile overrides the pod's. Privileged containers have no filter.
-fn named<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a str>, String> {
-    let own = container.security_context.as_ref();
+fn profile_name<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a str>, String> {
+    let container_context = container.security_context.as_ref();
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.seccomp_profile.as_ref());
-    let privileged = own.is_some_and(|context| context.privileged == Some(true));
-    let profile = own.and_then(|context| context.seccomp_profile.as_ref()).or(shared);
-    let Some(profile) = profile.filter(|profile| profile.type_ == "Localhost" && !privileged) else { return Ok(None) };
+    let is_privileged = container_context.is_some_and(|context| context.privileged == Some(true));
+    let profile = container_context.and_then(|context| context.seccomp_profile.as_ref()).or(shared);
+    let Some(profile) = profile.filter(|profile| profile.type_ == "Localhost" && !is_privileged) else {
+        return Ok(None);
+    };
     let name = profile.localhost_profile.as_deref().unwrap_or_default();
     match Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
         true => Ok(Some(name)),
@@ -39,7 +41,7 @@ mod tests {
         let pod = skiff_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
         let check = |own: Value, expect: Result<Option<&str>, ()>| {
             let container = skiff_json::from_value(json!({"securityContext": own})).unwrap();
-            assert_eq!(named(&pod, &container).map_err(drop), expect, "{own}");
+            assert_eq!(profile_name(&pod, &container).map_err(drop), expect, "{own}");
         };
         check(json!({}), Ok(Some("pod")));
         check(local("a/own"), Ok(Some("a/own")));

@@ -17,8 +17,12 @@ use crate::volumes::{ResolvedVolume, VolumeContent};
 
 /// The pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> PodIdentity {
-    let own = |text: &Option<String>| text.clone().unwrap_or_default();
-    PodIdentity { namespace: own(&pod.metadata.namespace), name: own(&pod.metadata.name), uid: own(&pod.metadata.uid) }
+    let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
+    PodIdentity {
+        namespace: or_empty(&pod.metadata.namespace),
+        name: or_empty(&pod.metadata.name),
+        uid: or_empty(&pod.metadata.uid),
+    }
 }
 
 /// Builds the runtime's pod spec.
@@ -132,10 +136,11 @@ impl ContainerInputs<'_> {
         let container = self.container;
         let image = &self.image.config;
 
-        let own: BTreeMap<&str, &str> = self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let variables: BTreeMap<&str, &str> =
+            self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let budget = Budget::of_container("the command, arguments and subPathExpr", self.pod);
         let expanded = |argv: &[String]| -> Result<Vec<String>, String> {
-            argv.iter().map(|word| budget.expand(word, |name| own.get(name).copied())).collect()
+            argv.iter().map(|word| budget.expand(word, |name| variables.get(name).copied())).collect()
         };
 
         let command = container.command.as_deref().filter(|argv| !argv.is_empty());
@@ -162,7 +167,7 @@ impl ContainerInputs<'_> {
                 .clone()
                 .filter(|dir| !dir.is_empty())
                 .unwrap_or_else(|| image.working_dir.clone()),
-            mounts: self.mounts(&own, &budget)?,
+            mounts: self.mounts(&variables, &budget)?,
             devices: self.volume_devices()?,
             hooks: Vec::new(),
             volumes_in_layer: docker::keeps_files(self.pod),
@@ -181,22 +186,23 @@ impl ContainerInputs<'_> {
     }
 
     fn volume_devices(&self) -> Result<Vec<Device>, String> {
-        let privileged = self.container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
-        let each = self.container.volume_devices.iter().flatten().map(|wanted| {
+        let is_privileged =
+            self.container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
+        let devices = self.container.volume_devices.iter().flatten().map(|wanted| {
             let name = &wanted.name;
             let target = wanted.device_path.clone();
             let place = self.places.iter().find(|place| place.name == *name && place.is_device());
             let place = place
                 .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
 
-            if privileged && target.starts_with("/dev/") {
+            if is_privileged && target.starts_with("/dev/") {
                 return Err(format!(
                     "a privileged container uses the node's /dev: give {name} a devicePath outside it"
                 ));
             }
             Ok(Device { source: place.path.clone(), target, read: true, write: !place.read_only })
         });
-        each.collect()
+        devices.collect()
     }
 
     fn mounts(&self, env: &BTreeMap<&str, &str>, budget: &Budget) -> Result<Vec<Mount>, String> {
@@ -219,8 +225,8 @@ impl ContainerInputs<'_> {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
 
-            let bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if bidirectional && (!privileged || (place.is_ephemeral() && !is_shared(self.pod, place))) {
+            let is_bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
+            if is_bidirectional && (!privileged || (place.is_ephemeral() && !is_shared(self.pod, place))) {
                 return Err(format!(
                     "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
                     wanted.name
@@ -242,7 +248,7 @@ impl ContainerInputs<'_> {
                     || place.content == VolumeContent::Files,
                 recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
-                bidirectional,
+                bidirectional: is_bidirectional,
                 devices: privileged && matches!(place.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
                 default_devices: matches!(
                     place.content,
@@ -278,20 +284,21 @@ impl ContainerInputs<'_> {
 }
 
 fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_default: bool) -> Result<Security, String> {
-    let none = SecurityContext::default();
-    let own = container.security_context.as_ref().unwrap_or(&none);
+    let default_context = SecurityContext::default();
+    let container_context = container.security_context.as_ref().unwrap_or(&default_context);
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
 
     let number = |id: Option<i64>| {
         id.map(|id| u32::try_from(id).map_err(|_| format!("the user or group id {id} is out of range"))).transpose()
     };
-    let uid = number(own.run_as_user.or(shared.run_as_user))?;
-    let gid = number(own.run_as_group.or(shared.run_as_group))?;
+    let uid = number(container_context.run_as_user.or(shared.run_as_user))?;
+    let gid = number(container_context.run_as_group.or(shared.run_as_group))?;
 
-    let annotated = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::IMAGE_USER));
+    let annotated =
+        pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(skiff_types::keys::IMAGE_USER));
     let image_user = docker::setting(pod, skiff_types::compose::IMAGE_USERS, &container.name)
         .unwrap_or(annotated.unwrap_or(&image.user));
-    if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
+    if container_context.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
         let user = image_user.split(':').next().unwrap_or_default();
         match (uid, user.parse::<u32>()) {
             (Some(0), _) => return Err("container's runAsUser breaks non-root policy".into()),
@@ -314,9 +321,9 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
         groups.extend(number(Some(group))?);
     }
 
-    let seccomp = own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref());
-    let capabilities = own.capabilities.clone().unwrap_or_default();
-    let privileged = own.privileged.unwrap_or(false);
+    let seccomp = container_context.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref());
+    let capabilities = container_context.capabilities.clone().unwrap_or_default();
+    let privileged = container_context.privileged.unwrap_or(false);
     Ok(Security {
         user: image_user.to_owned(),
         uid,
@@ -324,8 +331,8 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
         groups,
         strict_groups: shared.supplemental_groups_policy.as_deref() == Some("Strict"),
         privileged,
-        no_new_privileges: own.allow_privilege_escalation == Some(false) && !privileged,
-        read_only_root: own.read_only_root_filesystem.unwrap_or(false),
+        no_new_privileges: container_context.allow_privilege_escalation == Some(false) && !privileged,
+        read_only_root: container_context.read_only_root_filesystem.unwrap_or(false),
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         seccomp_unconfined: seccomp.map_or(!seccomp_default, |profile| profile.type_ == "Unconfined"),
@@ -333,14 +340,14 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
         seccomp_profile: None,
         apparmor_profile: None,
         // Without a user namespace, this would expose the host.
-        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_user_namespace(pod),
+        unmasked_proc: container_context.proc_mount.as_deref() == Some("Unmasked") && has_user_namespace(pod),
     })
 }
 
 /// The stop signal from the container spec, or else from the image.
 pub fn stop_signal(container: &Container, image: &ImageConfig) -> i32 {
-    let own = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.as_deref());
-    signal_number(own.unwrap_or(&image.stop_signal))
+    let container_signal = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.as_deref());
+    signal_number(container_signal.unwrap_or(&image.stop_signal))
 }
 
 /// `SIGQUIT`, `QUIT`, `SIGRTMIN+3` or `3`; anything else is SIGTERM.

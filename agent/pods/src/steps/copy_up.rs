@@ -12,7 +12,9 @@ pub async fn fill(
     image: &str,
     places: &[ResolvedVolume],
 ) -> Result<(), String> {
-    let Some(names) = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::COPY_UP)) else {
+    let Some(names) =
+        pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(skiff_types::keys::COPY_UP))
+    else {
         return Ok(());
     };
 

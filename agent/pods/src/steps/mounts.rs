@@ -42,11 +42,11 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
         let setup_error = |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", wanted.name);
 
         // A pod may reference one PVC twice.
-        let same: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
-        if same.iter().any(|other| other.content != place.content) {
+        let sharing: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
+        if sharing.iter().any(|other| other.content != place.content) {
             return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
-        let place = ResolvedVolume { read_only: same.iter().all(|other| other.read_only), ..place.clone() };
+        let place = ResolvedVolume { read_only: sharing.iter().all(|other| other.read_only), ..place.clone() };
         let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
 
         let span = tracing::error_span!("mount", volume = wanted.name);
@@ -83,8 +83,8 @@ pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let unmounted = unmounted.map_err(|error| error.to_string());
     let unprepared = unprepared.map_err(String::from);
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
-        if let Err(why) = outcome {
-            ctx.report_event(pod, None, true, reason, why.clone()).await;
+        if let Err(message) = outcome {
+            ctx.report_event(pod, None, true, reason, message.clone()).await;
         }
     }
     unmounted.and(unprepared)

@@ -27,8 +27,8 @@ pub fn confine(
         log.max_files = bounds.log_files;
     }
 
-    let given = container.resources.clone().unwrap_or_default();
-    spec.resources.memory_high_bytes = bounds.memory_high_bytes(&given, ctx.config.capacity);
+    let resources = container.resources.clone().unwrap_or_default();
+    spec.resources.memory_high_bytes = bounds.memory_high_bytes(&resources, ctx.config.capacity);
     spec.resources.huge_pages = huge_pages::limits(pod, Some(container), ctx.deps.runtime.huge_pages());
 
     let request = apparmor::requested_profile(pod, container);
@@ -55,9 +55,9 @@ pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut
     }
 
     let dirs = ctx.config.cdi_dirs.clone();
-    let all =
+    let resolved =
         tokio::task::spawn_blocking(move || cdi::resolve(&dirs, &names)).await.map_err(|error| error.to_string())??;
-    all.into_iter().try_for_each(|edits| edit(container, edits, spec))?;
+    resolved.into_iter().try_for_each(|edits| edit(container, edits, spec))?;
     // Parent mounts must precede nested ones.
     spec.mounts.sort_by_key(|mount| std::path::Path::new(&mount.target).components().count());
     Ok(())
@@ -67,25 +67,25 @@ fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result
     for variable in &edits.env {
         let (name, value) =
             variable.split_once('=').ok_or_else(|| format!("the CDI variable {variable:?} is not NAME=VALUE"))?;
-        if container.env.iter().flatten().all(|own| own.name != name) {
+        if container.env.iter().flatten().all(|variable| variable.name != name) {
             spec.env.push((name.into(), value.into()));
         }
     }
 
-    for given in edits.mounts {
+    for device_mount in edits.mounts {
         let mut mount = Mount {
-            source: given.host_path.into(),
-            target: given.container_path,
+            source: device_mount.host_path.into(),
+            target: device_mount.container_path,
             default_devices: true,
             ..Mount::default()
         };
-        if let [option, ..] = mount_options::apply(&given.options, &mut mount)[..] {
+        if let [option, ..] = mount_options::apply(&device_mount.options, &mut mount)[..] {
             return Err(format!(
                 "the CDI mount at {} has the option {option}, which this node does not support",
                 mount.target
             ));
         }
-        if spec.mounts.iter().all(|own| own.target != mount.target) {
+        if spec.mounts.iter().all(|existing| existing.target != mount.target) {
             spec.mounts.push(mount);
         }
     }
@@ -125,16 +125,18 @@ async fn allocate_plugin_devices(
 
     for resource in limits.keys() {
         let Some(count @ 1..) = amount(Some(limits), resource) else { continue };
-        let given = ctx.deps.devices.allocate(&holder, resource, count as usize).await;
-        let Some(given) = given.map_err(|why| format!("cannot allocate {resource}: {why}"))? else { continue };
+        let allocation = ctx.deps.devices.allocate(&holder, resource, count as usize).await;
+        let Some(allocation) = allocation.map_err(|reason| format!("cannot allocate {resource}: {reason}"))? else {
+            continue;
+        };
 
-        names.extend(cdi::device_names(&given));
-        let is_own = |name: &String| container.env.iter().flatten().any(|own| own.name == *name);
-        spec.env.extend(given.envs.into_iter().filter(|(name, _)| !is_own(name)));
-        for mount in given.mounts {
+        names.extend(cdi::device_names(&allocation));
+        let is_own = |name: &String| container.env.iter().flatten().any(|variable| variable.name == *name);
+        spec.env.extend(allocation.envs.into_iter().filter(|(name, _)| !is_own(name)));
+        for mount in allocation.mounts {
             let source = mount.host_path.into();
             let target = mount.container_path;
-            if spec.mounts.iter().all(|own| own.target != target) {
+            if spec.mounts.iter().all(|existing| existing.target != target) {
                 spec.mounts.push(Mount {
                     source,
                     target,
@@ -144,7 +146,7 @@ async fn allocate_plugin_devices(
                 });
             }
         }
-        spec.devices.extend(given.devices.into_iter().map(|file| Device {
+        spec.devices.extend(allocation.devices.into_iter().map(|file| Device {
             source: file.host_path.into(),
             target: file.container_path,
             read: file.permissions.contains('r'),

@@ -95,8 +95,8 @@ async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow
 
     // The leader of an older release lists no paths.
     let written = skiff_folders::written_by(pod);
-    let own = written.iter().filter(|mount| !mount.is_excluded).map(|mount| mount.path.clone());
-    let paths = own.chain(used_paths(namespace, state));
+    let mount_paths = written.iter().filter(|mount| !mount.is_excluded).map(|mount| mount.path.clone());
+    let paths = mount_paths.chain(used_paths(namespace, state));
     let used: Vec<_> = paths.map(|path| folder(&path)).filter(|folder| is_listed_as_used(folder, state)).collect();
     let written: Vec<_> = written.iter().map(|mount| folder(&mount.path)).collect();
 
@@ -113,16 +113,18 @@ async fn check_folders(ctx: &Context, pod: &Pod, state: &DesiredState) -> anyhow
 
 /// The paths of a namespace's folders on any node. A tenant can edit them, so invalid ones are ignored.
 fn used_paths(namespace: &str, state: &DesiredState) -> Vec<String> {
-    let own = state.services.namespace(namespace);
-    let lists = own.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_PATHS));
+    let local_services = state.services.namespace(namespace);
+    let lists = local_services.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_PATHS));
     let paths = lists.flat_map(|list| skiff_json::from_str::<Vec<String>>(list).unwrap_or_default());
     paths.filter(|path| skiff_folders::may_hold_data(Path::new(path))).collect()
 }
 
 fn is_listed_as_used(folder: &Folder, state: &DesiredState) -> bool {
     let id = folder.id();
-    let own = state.services.namespace(&folder.namespace);
-    own.filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_FOLDERS)).any(|ids| ids.contains(&id))
+    let local_services = state.services.namespace(&folder.namespace);
+    local_services
+        .filter_map(|service| service.metadata.annotations.as_ref()?.get(USED_FOLDERS))
+        .any(|ids| ids.contains(&id))
 }
 
 async fn check_not_held(ctx: &Context, directory: &str) -> anyhow::Result<()> {

@@ -213,8 +213,8 @@ pub async fn files(
     let written = spawn_blocking_step(move || {
         write_small(&paths.dir, &texts)?;
         let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
-        let own = paths.volumes();
-        let at = ctx.places(&own, &desired);
+        let volumes_dir = paths.volumes();
+        let at = ctx.places(&volumes_dir, &desired);
         volume_files::write(&sources, &runtime_pod, at, first)?;
 
         let places = volumes::resolve_all(&pod, at).unwrap_or_default();

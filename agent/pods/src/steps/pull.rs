@@ -100,8 +100,11 @@ fn progress_text(PullProgress { bytes, bytes_total, .. }: PullProgress) -> Optio
 pub fn peer_summary(progress: PullProgress) -> String {
     match progress.layers_from_peers {
         0 => String::new(),
-        some => {
-            format!(" {some} of {} came from other nodes.", skiff_types::plural::count(progress.layers_total, "layer"))
+        peer_bytes => {
+            format!(
+                " {peer_bytes} of {} came from other nodes.",
+                skiff_types::plural::count(progress.layers_total, "layer")
+            )
         }
     }
 }

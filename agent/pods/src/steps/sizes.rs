@@ -19,10 +19,10 @@ pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
 
         let path = ctx.config.volumes_dir.join(local.directory);
         let size = size_bytes(spec).unsigned_abs();
-        if let Ok(Err(why)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
+        if let Ok(Err(reason)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
             && first
         {
-            let message = format!("The volume {:?} can grow beyond its size: {why}", volume.name);
+            let message = format!("The volume {:?} can grow beyond its size: {reason}", volume.name);
             ctx.event(pod, None, false, "VolumeSizeNotEnforced", message).await;
         }
     }

@@ -135,8 +135,8 @@ impl ContainerStarter {
         policy: Option<&str>,
     ) -> Result<EnsuredImage, StartError> {
         let policy = pull_policy(policy, &image);
-        let present = self.ctx.deps.runtime.images().resolve(&image).is_some();
-        let will_pull = policy == PullPolicy::Always || (policy == PullPolicy::IfNotPresent && !present);
+        let is_present = self.ctx.deps.runtime.images().resolve(&image).is_some();
+        let will_pull = policy == PullPolicy::Always || (policy == PullPolicy::IfNotPresent && !is_present);
         // No pull is attempted for an invalid name.
         if will_pull && ImageName::parse(&image).is_ok() {
             self.event(container, false, "Pulling", format!("Pulling image {image:?}")).await;
@@ -146,9 +146,9 @@ impl ContainerStarter {
         let configs = self.pull_configs();
         let pull =
             ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
-        let what = format!("the pull of image {image:?}");
+        let operation = format!("the pull of image {image:?}");
         let ensured = tokio::select! {
-            ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, log_if_slow(&what, pull.run())) => ensured,
+            ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, log_if_slow(&operation, pull.run())) => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
         };
 
@@ -212,9 +212,10 @@ impl ContainerStarter {
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
 
-        let own = self.paths.volumes();
+        let volumes_dir = self.paths.volumes();
         let now = self.ctx.now();
-        let mut places = volumes::resolve_all(&self.pod, self.ctx.places(&own, &now)).map_err(StartError::Config)?;
+        let mut places =
+            volumes::resolve_all(&self.pod, self.ctx.places(&volumes_dir, &now)).map_err(StartError::Config)?;
         self.volume_images(container, &mut places).await?;
 
         let parts = ContainerInputs {
@@ -291,9 +292,9 @@ impl ContainerStarter {
             seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
         node_settings::confine(&self.ctx, &self.pod, &self.sandbox, container, spec)
             .map_err(StartError::Unsupported)?;
-        let given =
+        let devices =
             self.cancel.run_until_cancelled(node_settings::devices(&self.ctx, &self.pod, container, spec)).await;
-        given.ok_or(StartError::Cancelled)?.map_err(StartError::Config)
+        devices.ok_or(StartError::Cancelled)?.map_err(StartError::Config)
     }
 
     /// A fenced pod waits here until its helper has a lease.
@@ -384,7 +385,7 @@ pub fn link_log(ctx: &Context, pod: &Pod, paths: &PodPaths, container: &str, att
 pub fn target(ctx: &Context, sandbox: &RuntimePod, name: &str, attempt: u32, ip: Option<&PodIps>) -> ProbeTarget {
     let address = ip
         .or(ctx.host_ips().as_ref())
-        .and_then(|all| all.0.first().copied())
+        .and_then(|ips| ips.0.first().copied())
         .unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
     let netns = ip.and_then(|_| sandbox.netns_path().ok());
     ProbeTarget { pod: sandbox.clone(), container_id: container_id(name, attempt), ip: address, netns }
@@ -438,9 +439,9 @@ fn pull_policy(policy: Option<&str>, image: &str) -> PullPolicy {
         Some("Never") => PullPolicy::Never,
         Some("IfNotPresent") => PullPolicy::IfNotPresent,
         _ => {
-            let latest =
+            let is_latest =
                 skiff_runtime::image::ImageName::parse(image).is_ok_and(|name| name.tag.as_deref() == Some("latest"));
-            if latest { PullPolicy::Always } else { PullPolicy::IfNotPresent }
+            if is_latest { PullPolicy::Always } else { PullPolicy::IfNotPresent }
         }
     }
 }

@@ -22,7 +22,7 @@ type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
 /// gone. Returns the first error.
 ///
 /// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
-pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
+pub fn write(sources: &Sources<'_>, sandbox: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
     let places = volumes::resolve_all(sources.pod, at)?;
     let rendered = render(sources, &places);
     let points = mount_points::by_volume(sources.pod);
@@ -32,7 +32,7 @@ pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, firs
         if first {
             volumes::create(place, group)?;
         }
-        let dir = reachable(place, made)?;
+        let dir = reachable(place, sandbox)?;
         if first && place.content == VolumeContent::Empty && place.tmpfs.is_some() && group.is_some() {
             volumes::set_group_and_mode(&dir, group, 0o1777).map_err(|error| error.to_string())?;
         }
@@ -74,11 +74,11 @@ pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<
     let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == VolumeContent::Files).collect();
     // Tokens expire, so they come before anything that could use up the budget.
     volumes.sort_by_key(|(volume, _)| {
-        let mut projections = volume.projected.iter().flat_map(|all| all.sources.iter().flatten());
+        let mut projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
         !projections.any(|projection| projection.service_account_token.is_some())
     });
 
-    let all = Budget::new("the pod's projected files", FILES_BYTES_MAX);
+    let total_budget = Budget::new("the pod's projected files", FILES_BYTES_MAX);
     let limit = pod_limit(sources.pod, "memory").and_then(|bytes| usize::try_from(bytes).ok());
     let in_memory = Budget::new(
         "the secret and projected volumes, which must fit into the pod's memory limit,",
@@ -86,7 +86,7 @@ pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<
     );
 
     let rendered = volumes.into_iter().map(|(volume, place)| {
-        let files = sources.render(volume, &all).and_then(|files| {
+        let files = sources.render(volume, &total_budget).and_then(|files| {
             let bytes = files.values().map(|file| file.bytes.len()).sum();
             in_memory.charge(if place.tmpfs.is_some() { bytes } else { 0 }).map(|()| files)
         });
@@ -103,15 +103,15 @@ fn make_mount_points(
     points.into_iter().flatten().try_for_each(|point| {
         let files = rendered.get(point.volume.as_str()).and_then(|files| files.as_ref().ok());
         let is_file = files.zip(point.part.as_deref()).is_some_and(|(files, part)| files.contains_key(part));
-        let made = mount_points::create(dir, &point.path, if is_file { EntryKind::File } else { EntryKind::Dir });
-        made.map_err(|error| format!("create the mount point {}: {error}", point.path.display()))
+        let created = mount_points::create(dir, &point.path, if is_file { EntryKind::File } else { EntryKind::Dir });
+        created.map_err(|error| format!("create the mount point {}: {error}", point.path.display()))
     })
 }
 
 /// The path through which the agent reaches a volume. In-memory volumes are in the helper's mount namespace.
-fn reachable(place: &ResolvedVolume, made: &RuntimePod) -> Result<PathBuf, String> {
+fn reachable(place: &ResolvedVolume, sandbox: &RuntimePod) -> Result<PathBuf, String> {
     match place.tmpfs {
-        Some(_) => made.through_helper(&place.path).map_err(|error| error.to_string()),
+        Some(_) => sandbox.through_helper(&place.path).map_err(|error| error.to_string()),
         None => Ok(place.path.clone()),
     }
 }

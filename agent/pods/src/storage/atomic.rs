@@ -101,8 +101,8 @@ fn update_links(dir: &Path, files: &Files<'_>) -> io::Result<()> {
     for entry in fs::read_dir(dir)?.flatten() {
         let name = PathBuf::from(entry.file_name());
         // Entries that are not links are mount points (`mount_points`).
-        let ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
-        if ours && !wanted.contains(&name) {
+        let is_ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
+        if is_ours && !wanted.contains(&name) {
             fs::remove_file(entry.path())?;
         }
     }

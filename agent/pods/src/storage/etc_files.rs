@@ -30,11 +30,11 @@ const KERNEL_NAME_CHARS_MAX: usize = 64;
 
 /// The kernel hostname, which is the FQDN if `setHostnameAsFQDN` is set.
 pub fn kernel_hostname(pod: &Pod, hostname: &str, domain: &str) -> Result<String, String> {
-    let wanted = pod
+    let is_wanted = pod
         .spec
         .as_ref()
         .is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true) && spec.host_network != Some(true));
-    match fqdn(pod, hostname, domain).filter(|_| wanted) {
+    match fqdn(pod, hostname, domain).filter(|_| is_wanted) {
         Some(full) if full.len() > KERNEL_NAME_CHARS_MAX => Err(format!(
             "Failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({KERNEL_NAME_CHARS_MAX} characters is the max, {} characters requested)",
             full.len()
@@ -107,7 +107,11 @@ impl ResolvConf {
                     let domains = fields.map(|domain| domain.trim_end_matches('.').to_owned());
                     resolver.searches = domains.filter(|domain| !domain.is_empty()).collect();
                 }
-                Some("options") => fields.for_each(|option| resolver.set_option(option.to_owned())),
+                Some("options") => {
+                    for option in fields {
+                        resolver.set_option(option.to_owned());
+                    }
+                }
                 _ => {}
             }
         }
@@ -181,13 +185,13 @@ pub fn resolver(
 
     let mut resolver = if cluster && !cluster_dns.is_empty() {
         let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
-        let own = match options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
+        let own_searches = match options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
             true => vec![format!("{namespace}.search.{domain}")],
             false => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
         };
         ResolvConf {
             nameservers: cluster_dns.to_vec(),
-            searches: own.into_iter().chain(host.searches.iter().cloned()).collect(),
+            searches: own_searches.into_iter().chain(host.searches.iter().cloned()).collect(),
             options: vec!["ndots:5".into()],
             ..ResolvConf::default()
         }

@@ -59,10 +59,10 @@ pub fn add(pod: &Pod, dir: &Path, place: &ResolvedVolume, at: VolumeRoots<'_>) -
     record(dir, &place.name, &target)?;
     fs::create_dir_all(&target)?;
 
-    let none = None::<&str>;
-    mount(Some(&place.path), &target, none, MsFlags::MS_BIND, none)?;
+    let no_value = None::<&str>;
+    mount(Some(&place.path), &target, no_value, MsFlags::MS_BIND, no_value)?;
     // As a peer of its source, it would receive the mounts that containers make in the volume.
-    Ok(mount(none, &target, none, MsFlags::MS_PRIVATE, none)?)
+    Ok(mount(no_value, &target, no_value, MsFlags::MS_PRIVATE, no_value)?)
 }
 
 /// Unmounts all of a pod's volumes. Only empty directories are deleted, so no data can be lost.

@@ -28,12 +28,12 @@ pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io
 /// The new mode for a file, or `None` if it needs no change. Devices are skipped so that the group gains no access, and
 /// links have no mode.
 fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
-    let more = match mode & libc::S_IFMT {
+    let extra_bits = match mode & libc::S_IFMT {
         libc::S_IFLNK | libc::S_IFBLK | libc::S_IFCHR => return None,
         libc::S_IFDIR => 0o2770,
         _ => 0o660,
     };
-    (gid != group || mode & more != more).then_some(mode & 0o7777 | more)
+    (gid != group || mode & extra_bits != extra_bits).then_some(mode & 0o7777 | extra_bits)
 }
 
 fn apply_below(root: Handle, group: u32) -> io::Result<()> {

@@ -84,7 +84,9 @@ impl StorageUsage {
 
     pub fn total(&self) -> DiskUsage {
         let mut total = self.etc_files;
-        self.volumes.values().chain(self.containers.values()).for_each(|usage| total += *usage);
+        for usage in self.volumes.values().chain(self.containers.values()) {
+            total += *usage;
+        }
         total
     }
 }
@@ -115,9 +117,9 @@ impl StorageLimits {
     }
 
     /// The eviction message for the first exceeded limit, in the kubelet's wording.
-    fn exceeded(&self, usage: &StorageUsage) -> Option<String> {
+    fn exceeded_limit(&self, usage: &StorageUsage) -> Option<String> {
         let over = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
-        let used = |of: &BTreeMap<String, DiskUsage>, name: &str| of.get(name).map_or(0, |usage| usage.bytes);
+        let used = |usages: &BTreeMap<String, DiskUsage>, name: &str| usages.get(name).map_or(0, |usage| usage.bytes);
         for (name, limit) in &self.volumes {
             if let Some(limit) = limit.as_ref().filter(|limit| over(used(&usage.volumes, name), limit)) {
                 return Some(format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "));
@@ -148,7 +150,7 @@ impl StorageLimits {
             let measure =
                 move || StorageUsage::measure(limits.volumes.iter().map(|(name, _)| name.as_str()), &sandbox, &paths);
             let usage = tokio::task::spawn_blocking(measure).await;
-            if let Some(message) = self.exceeded(&usage.unwrap_or_default()) {
+            if let Some(message) = self.exceeded_limit(&usage.unwrap_or_default()) {
                 return message;
             }
 
@@ -184,7 +186,7 @@ mod tests {
                 containers: [("a".into(), a), ("b".into(), b)].into(),
                 ..StorageUsage::default()
             };
-            assert_eq!(limits.exceeded(&usage).unwrap_or_default(), expect);
+            assert_eq!(limits.exceeded_limit(&usage).unwrap_or_default(), expect);
         };
         check(["", ""], json!("1Mi"), [1, 9, 9], "");
         check(["", ""], json!("1Mi"), [2, 9, 9], "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ");

@@ -51,13 +51,13 @@ pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
 
 /// Creates a mount point unless it exists. Paths below the volume's own files are skipped, because an atomic update
 /// would remove them.
-pub fn create(volume: &Path, path: &Path, what: EntryKind) -> io::Result<()> {
+pub fn create(volume: &Path, path: &Path, kind: EntryKind) -> io::Result<()> {
     let first = path.components().next().map(|part| volume.join(part));
     if first.is_some_and(|first| first.is_symlink()) {
         return Ok(());
     }
     let volume = File::open(volume)?;
-    create_in_root(volume.as_raw_fd(), path, what).map(drop)
+    create_in_root(volume.as_raw_fd(), path, kind).map(drop)
 }
 
 #[cfg(test)]

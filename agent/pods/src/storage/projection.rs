@@ -91,16 +91,16 @@ impl<'a> Output<'a, '_> {
         Ok(())
     }
 
-    /// Adds the selected keys of an object, or `all` of them if none is selected.
+    /// Adds the selected keys of an object, or all `entries` if none is selected.
     fn select(
         &mut self,
         kind: &str,
         selection: &Selection<'a>,
-        mut all: impl Iterator<Item = (&'a String, &'a [u8])>,
+        mut entries: impl Iterator<Item = (&'a String, &'a [u8])>,
         get: impl Fn(&str) -> Option<&'a [u8]>,
     ) -> Result<(), String> {
         if selection.items.is_empty() {
-            return all.try_for_each(|(key, bytes)| self.add(key, bytes.into(), None, None));
+            return entries.try_for_each(|(key, bytes)| self.add(key, bytes.into(), None, None));
         }
         selection.items.iter().try_for_each(|item| match get(&item.key) {
             Some(bytes) => self.add(&item.path, bytes.into(), item.mode, None),
@@ -163,8 +163,8 @@ impl<'a> Sources<'a> {
         let Some(secret) = self.desired.secrets.get(&self.key(selection.name)) else {
             return selection.missing("secret");
         };
-        let all = secret.data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
-        out.select("secret", selection, all, |key| Some(secret.data.as_ref()?.get(key)?.0.as_slice()))
+        let entries = secret.data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
+        out.select("secret", selection, entries, |key| Some(secret.data.as_ref()?.get(key)?.0.as_slice()))
     }
 
     fn downward(&self, out: &mut Output<'a, '_>, items: Option<&'a [DownwardAPIVolumeFile]>) -> Result<(), String> {
@@ -202,7 +202,8 @@ impl<'a> Sources<'a> {
 /// The `runAsUser` of all containers, if they have the same one.
 fn only_user(pod: &Pod) -> Option<u32> {
     let shared = pod.spec.as_ref()?.security_context.as_ref().and_then(|context| context.run_as_user);
-    let user = |container: &Container| container.security_context.as_ref().and_then(|own| own.run_as_user).or(shared);
+    let user =
+        |container: &Container| container.security_context.as_ref().and_then(|context| context.run_as_user).or(shared);
     let first = user(containers(pod).next()?)?;
     u32::try_from(first).ok().filter(|_| containers(pod).all(|container| user(container) == Some(first)))
 }

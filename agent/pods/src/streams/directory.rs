@@ -44,10 +44,14 @@ impl PodSnapshot {
     /// Measures the pod's ephemeral storage by walking its files.
     pub fn disk_usage(&self) -> Option<StorageUsage> {
         let volumes = self.object.spec.as_ref()?.volumes.iter().flatten();
-        let own = volumes.filter(|volume| {
+        let disk_volumes = volumes.filter(|volume| {
             volume.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())
         });
-        Some(StorageUsage::measure(own.map(|volume| volume.name.as_str()), self.sandbox.as_ref()?, &self.paths))
+        Some(StorageUsage::measure(
+            disk_volumes.map(|volume| volume.name.as_str()),
+            self.sandbox.as_ref()?,
+            &self.paths,
+        ))
     }
 }
 
@@ -78,8 +82,8 @@ impl PodDirectory {
     /// Inserts or updates a pod. Of two pods with one name, the one with a sandbox is listed.
     pub fn set(&self, key: &Key, pod: PodSnapshot) {
         let mut pods = self.0.lock();
-        let other_runs = pods.get(key).is_some_and(|other| other.uid != pod.uid && other.sandbox.is_some());
-        if pod.sandbox.is_some() || !other_runs {
+        let is_other_running = pods.get(key).is_some_and(|other| other.uid != pod.uid && other.sandbox.is_some());
+        if pod.sandbox.is_some() || !is_other_running {
             pods.insert(key.clone(), pod);
         }
     }

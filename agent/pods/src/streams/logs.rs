@@ -99,7 +99,7 @@ impl Reader {
         }
 
         loop {
-            let ended = !self.range.follow || !is_live();
+            let has_ended = !self.range.follow || !is_live();
             if let Some(open) = &mut live
                 && !self.pump(open, sender).await?
             {
@@ -117,7 +117,7 @@ impl Reader {
                 continue;
             }
 
-            if ended {
+            if has_ended {
                 return Ok(());
             }
             tokio::select! {
@@ -197,8 +197,8 @@ pub(crate) fn files(path: &Path) -> Vec<PathBuf> {
 
 /// The next file to read, after any number of rotations: the next newer one, or the oldest remaining if this one is
 /// gone. `None` if this is the newest.
-pub(crate) fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
-    let inode = of.map(|file| file.metadata().map(|meta| meta.ino())).transpose()?;
+pub(crate) fn successor(path: &Path, current: Option<&File>) -> io::Result<Option<File>> {
+    let inode = current.map(|file| file.metadata().map(|meta| meta.ino())).transpose()?;
     // Retry if a rotation renames the files between listing and opening.
     loop {
         let names = files(path);

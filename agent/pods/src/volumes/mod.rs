@@ -111,7 +111,7 @@ pub fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
 }
 
 /// Resolves a PVC-backed volume.
-fn claimed(
+fn resolve_claim(
     pod: &Pod,
     volume: &Volume,
     (key, read_only): (Key, bool),
@@ -143,7 +143,7 @@ fn claimed(
     }
 
     if let Some(wanted) = MountSpec::of_claim(bound) {
-        return Ok(mounted(pod, volume, wanted, read_only, at));
+        return Ok(resolve_mount(pod, volume, wanted, read_only, at));
     }
 
     let spec = bound.spec.clone().unwrap_or_default();
@@ -160,7 +160,13 @@ fn claimed(
     }
 }
 
-fn mounted(pod: &Pod, volume: &Volume, wanted: MountSpec, read_only: bool, at: VolumeRoots<'_>) -> ResolvedVolume {
+fn resolve_mount(
+    pod: &Pod,
+    volume: &Volume,
+    wanted: MountSpec,
+    read_only: bool,
+    at: VolumeRoots<'_>,
+) -> ResolvedVolume {
     let path = at.kubelet.to_host_path(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
     let read_only = read_only || wanted.is_read_only();
     ResolvedVolume {
@@ -175,10 +181,10 @@ fn mounted(pod: &Pod, volume: &Volume, wanted: MountSpec, read_only: bool, at: V
 
 fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVolume, String> {
     if let Some(claim) = claim(pod, volume) {
-        return claimed(pod, volume, claim, at);
+        return resolve_claim(pod, volume, claim, at);
     }
     if let Some(wanted) = MountSpec::of_pod(volume) {
-        return Ok(mounted(pod, volume, wanted, false, at));
+        return Ok(resolve_mount(pod, volume, wanted, false, at));
     }
 
     let path = at.own.join(&volume.name);
@@ -268,7 +274,7 @@ pub fn set_group_and_mode(path: &Path, group: Option<u32>, mode: u32) -> io::Res
 }
 
 fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
-    let fail = |what: &str| Err(format!("hostPath type check failed: {} is not a {what}", source.path));
+    let fail = |expected: &str| Err(format!("hostPath type check failed: {} is not a {expected}", source.path));
     let kind = fs::metadata(path).map(|metadata| metadata.file_type());
     let is = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
     match source.type_.as_deref().unwrap_or_default() {

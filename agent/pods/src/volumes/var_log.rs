@@ -62,20 +62,20 @@ impl VarLog {
         }
     }
 
-    /// The entry in the host's `/var/log/pods` for `own`, a pod's entry in the agent's log directory.
-    fn shared(&self, own: &Path) -> Option<PathBuf> {
+    /// The entry in the host's `/var/log/pods` for `log_dir`, a pod's entry in the agent's log directory.
+    fn shared(&self, log_dir: &Path) -> Option<PathBuf> {
         let VarLog::Host(dir) = self else { return None };
-        Some(dir.join("pods").join(own.file_name()?))
+        Some(dir.join("pods").join(log_dir.file_name()?))
     }
 
-    /// Puts a pod's logs into `/var/log/pods`. After an error they are written to `own` itself.
-    pub fn place(&self, own: &Path) -> io::Result<()> {
-        let Some(shared) = self.shared(own) else { return Ok(()) };
-        if own.is_symlink() || !own.exists() {
+    /// Puts a pod's logs into `/var/log/pods`. After an error they are written to `log_dir` itself.
+    pub fn place(&self, log_dir: &Path) -> io::Result<()> {
+        let Some(shared) = self.shared(log_dir) else { return Ok(()) };
+        if log_dir.is_symlink() || !log_dir.exists() {
             // The host may empty `/var/log` when it boots.
-            create_dir(&shared).inspect_err(|_| drop(fs::remove_file(own)))?;
-            own.parent().map_or(Ok(()), create_dir)?;
-            return if own.is_symlink() { Ok(()) } else { symlink(&shared, own) };
+            create_dir(&shared).inspect_err(|_| drop(fs::remove_file(log_dir)))?;
+            log_dir.parent().map_or(Ok(()), create_dir)?;
+            return if log_dir.is_symlink() { Ok(()) } else { symlink(&shared, log_dir) };
         }
         if shared.is_symlink() && shared.is_dir() {
             return Ok(());
@@ -83,20 +83,20 @@ impl VarLog {
         // The pod is from an older release. Its helper rotates by path, so the move has to be atomic.
         let _ = fs::remove_file(&shared);
         symlink(&shared, &shared)?;
-        renameat2(AT_FDCWD, own, AT_FDCWD, &shared, RenameFlags::RENAME_EXCHANGE).or_else(|_| {
+        renameat2(AT_FDCWD, log_dir, AT_FDCWD, &shared, RenameFlags::RENAME_EXCHANGE).or_else(|_| {
             // On another file system, open files cannot move.
-            fs::remove_file(&shared).and_then(|()| symlink(std::path::absolute(own)?, &shared))
+            fs::remove_file(&shared).and_then(|()| symlink(std::path::absolute(log_dir)?, &shared))
         })
     }
 
     /// Links the log of one container instance into `/var/log/containers`.
-    pub fn link(&self, own: &Path, container: &str, attempt: u32, id: &str) -> io::Result<()> {
-        let name = own.file_name().unwrap_or_default().to_string_lossy();
+    pub fn link(&self, log_dir: &Path, container: &str, attempt: u32, id: &str) -> io::Result<()> {
+        let name = log_dir.file_name().unwrap_or_default().to_string_lossy();
         let (namespace, rest) = name.split_once('_').unwrap_or_default();
         let mut stem = format!("{}_{namespace}_{container}-{id}", rest.split_once('_').unwrap_or_default().0);
         stem.truncate(STEM_BYTES_MAX);
         let link = self.dir().join("containers").join(stem + ".log");
-        let target = self.shared(own).unwrap_or_else(|| Path::new(VAR_LOG).join("pods").join(&*name));
+        let target = self.shared(log_dir).unwrap_or_else(|| Path::new(VAR_LOG).join("pods").join(&*name));
         let target = target.join(container).join(format!("{attempt}.log"));
         if link.read_link().is_ok_and(|found| found == target) {
             return Ok(());
@@ -106,40 +106,40 @@ impl VarLog {
     }
 
     /// Removes the links of a pod whose files are gone.
-    pub fn remove_dead_links(&self, own: &Path) {
+    pub fn remove_dead_links(&self, log_dir: &Path) {
         // A link's name starts with its pod's, which saves reading the links of all other pods.
-        let name = own.file_name().unwrap_or_default().to_string_lossy();
+        let name = log_dir.file_name().unwrap_or_default().to_string_lossy();
         let mut prefix = format!("{}_", name.split('_').nth(1).unwrap_or_default());
         prefix.truncate(STEM_BYTES_MAX);
         let links = fs::read_dir(self.dir().join("containers")).into_iter().flatten().flatten();
         for link in links.filter(|link| link.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())) {
             let Ok(target) = link.path().read_link() else { continue };
-            let Some(pod) = target.ancestors().nth(2).filter(|pod| pod.file_name() == own.file_name()) else {
+            let Some(pod) = target.ancestors().nth(2).filter(|pod| pod.file_name() == log_dir.file_name()) else {
                 continue;
             };
-            if target.strip_prefix(pod).is_ok_and(|file| !own.join(file).exists()) {
+            if target.strip_prefix(pod).is_ok_and(|file| !log_dir.join(file).exists()) {
                 let _ = fs::remove_file(link.path());
             }
         }
     }
 
     /// Removes a pod's logs with their links. `remove_all` acts like [`skiff_tree::remove_dir_all`].
-    pub fn remove(&self, own: &Path, remove_all: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    pub fn remove(&self, log_dir: &Path, remove_all: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
         let remove = |path: &Path| match remove_all(path) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
             other => other,
         };
         // The link in the agent's directory goes last, so that an interrupted removal is found again.
         if let Some(shared) =
-            self.shared(own).or_else(|| own.read_link().ok().filter(|to| to.file_name() == own.file_name()))
+            self.shared(log_dir).or_else(|| log_dir.read_link().ok().filter(|to| to.file_name() == log_dir.file_name()))
         {
             remove(&shared)?;
         }
-        if !own.is_symlink() {
-            remove(own)?;
+        if !log_dir.is_symlink() {
+            remove(log_dir)?;
         }
-        self.remove_dead_links(own);
-        remove(own)
+        self.remove_dead_links(log_dir);
+        remove(log_dir)
     }
 }
 
