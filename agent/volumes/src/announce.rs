@@ -50,8 +50,8 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
     // Entries are immutable, so remove and re-add it.
     retain_drivers(cluster, |other| other != name).await?;
     let add = |object: &Value| {
-        let all = [meta::list_at(object, &["spec", "drivers"]), std::slice::from_ref(&entry)].concat();
-        Some(json!({"spec": {"drivers": all}}))
+        let drivers = [meta::list_at(object, &["spec", "drivers"]), std::slice::from_ref(&entry)].concat();
+        Some(json!({"spec": {"drivers": drivers}}))
     };
     Ok(cluster.change(&path(cluster), "", add).await?)
 }
@@ -59,9 +59,9 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
 /// Removes the drivers for which `stays` is false.
 pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), ApiFailure> {
     let patch = |object: &Value| {
-        let all = meta::list_at(object, &["spec", "drivers"]);
-        let left: Vec<_> = all.iter().filter(|driver| stays(meta::str_at(driver, &["name"]))).collect();
-        (left.len() < all.len()).then(|| json!({"spec": {"drivers": left}}))
+        let drivers = meta::list_at(object, &["spec", "drivers"]);
+        let left: Vec<_> = drivers.iter().filter(|driver| stays(meta::str_at(driver, &["name"]))).collect();
+        (left.len() < drivers.len()).then(|| json!({"spec": {"drivers": left}}))
     };
     cluster.change(&path(cluster), "", patch).await
 }

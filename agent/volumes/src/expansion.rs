@@ -25,8 +25,8 @@ pub async fn reconcile(
     let Some((namespace, name)) = &record.claim else { return Ok(true) };
     let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
     let claim = cluster.find(&path).await?;
-    let has = Quantity::from_value(&claim["status"]["capacity"]["storage"]);
-    if has.is_some_and(|has| has.value() >= size_bytes(volume.spec)) {
+    let capacity = Quantity::from_value(&claim["status"]["capacity"]["storage"]);
+    if capacity.is_some_and(|capacity| capacity.value() >= size_bytes(volume.spec)) {
         return Ok(true);
     }
     if !waits_for_node(&claim) {
@@ -49,9 +49,9 @@ fn waits_for_node(claim: &Value) -> bool {
 /// The merge patch of a PVC's status after an attempt to expand it to `capacity`.
 fn status_after(claim: &Value, capacity: &Value, grown: &Result<(), String>) -> Value {
     let mut conditions = meta::list_at(claim, &["status", "conditions"]).to_vec();
-    if let Err(why) = grown {
+    if let Err(reason) = grown {
         conditions.retain(|condition| condition["type"] != FAILED);
-        conditions.push(json!({"type": FAILED, "status": "True", "message": why}));
+        conditions.push(json!({"type": FAILED, "status": "True", "message": reason}));
         return json!({"conditions": conditions});
     }
 

@@ -55,7 +55,11 @@ pub struct VolumeManager {
 }
 
 /// Calls a driver's method, and logs a call that hangs.
-async fn logged<F: Future>(driver: &str, method: &'static str, call: impl FnOnce(&'static str) -> F) -> F::Output {
+async fn call_and_log<F: Future>(
+    driver: &str,
+    method: &'static str,
+    call: impl FnOnce(&'static str) -> F,
+) -> F::Output {
     tracing::debug!(driver, "calling {method}");
     log_if_slow(&format!("{method} of the CSI driver {driver}"), call(method)).await
 }
@@ -148,8 +152,8 @@ impl VolumeManager {
                 record.handle.clone_from(&record.target);
                 self.records.save(&record).await?;
                 let target = self.dir.to_host_path(&record.target);
-                let what = format!("the NFS server {:?} to mount {:?}", source.server, source.path);
-                log_if_slow(&what, run_blocking(move || nfs::mount(&source, &options, &target))).await?;
+                let operation = format!("the NFS server {:?} to mount {:?}", source.server, source.path);
+                log_if_slow(&operation, run_blocking(move || nfs::mount(&source, &options, &target))).await?;
                 return Ok(Ownership::Unchanged);
             }
             Source::Inline(source) => source.driver,
@@ -211,8 +215,8 @@ impl VolumeManager {
                 |cause| VolumeError::TearDown { handle: record.handle.clone(), cause: Box::new(cause) };
             self.release(&record).instrument(span).await.map_err(teardown_error)
         };
-        let all = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
-        futures_util::future::join_all(all).await.into_iter().collect()
+        let releases = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
+        futures_util::future::join_all(releases).await.into_iter().collect()
     }
 
     async fn lock_volume(&self, record: &MountRecord) -> OwnedMutexGuard<()> {
@@ -294,7 +298,8 @@ impl VolumeManager {
         let dir = self.dir.to_host_path(&request.staging_target_path);
         run_blocking(move || if is_mounted(&dir)? { Ok(()) } else { create_dir(&dir) }).await?;
         let mut node = driver.client().await?;
-        logged(&driver.name, "NodeStageVolume", |method| call_driver(method, node.node_stage_volume(request))).await?;
+        call_and_log(&driver.name, "NodeStageVolume", |method| call_driver(method, node.node_stage_volume(request)))
+            .await?;
         Ok(())
     }
 
@@ -335,8 +340,10 @@ impl VolumeManager {
         let target = self.dir.to_host_path(&request.target_path);
         target.parent().map_or(Ok(()), create_dir)?;
         let mut node = driver.client().await?;
-        logged(&driver.name, "NodePublishVolume", |method| call_driver(method, node.node_publish_volume(request)))
-            .await?;
+        call_and_log(&driver.name, "NodePublishVolume", |method| {
+            call_driver(method, node.node_publish_volume(request))
+        })
+        .await?;
 
         // A block volume may be a device node that the driver created, and an inline volume a plain directory.
         let may_be_plain = wanted.is_block() || wanted.csi().is_none();
@@ -366,15 +373,19 @@ impl VolumeManager {
             let MountRecord { handle: volume_id, target: target_path, staging: staging_target_path, .. } =
                 record.clone();
             let request = NodeUnpublishVolumeRequest { volume_id: volume_id.clone(), target_path };
-            logged(&record.driver, "NodeUnpublishVolume", |method| undo(method, node.node_unpublish_volume(request)))
-                .await?;
+            call_and_log(&record.driver, "NodeUnpublishVolume", |method| {
+                undo(method, node.node_unpublish_volume(request))
+            })
+            .await?;
             clear(&record.target)?;
 
             let is_last = self.records.of_volume(record).iter().all(|other| other.target == record.target);
             if is_last && !record.staging.is_empty() {
                 let request = NodeUnstageVolumeRequest { volume_id, staging_target_path };
-                logged(&record.driver, "NodeUnstageVolume", |method| undo(method, node.node_unstage_volume(request)))
-                    .await?;
+                call_and_log(&record.driver, "NodeUnstageVolume", |method| {
+                    undo(method, node.node_unstage_volume(request))
+                })
+                .await?;
                 clear(&record.staging)?;
             }
         }

@@ -50,7 +50,8 @@ pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Res
     create_dir(target)?;
 
     let server = source.server.trim_matches(['[', ']']);
-    let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|address| address.is_ipv6()));
+    let address =
+        (server, 0).to_socket_addrs().ok().and_then(|addresses| addresses.min_by_key(|address| address.is_ipv6()));
     let address = address.ok_or_else(|| VolumeError::ResolveNfsServer(server.into()))?.ip();
     let host = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
     let export = format!("{host}:{}", source.path);

@@ -30,13 +30,13 @@ impl KubeletDir {
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
         let share = || -> io::Result<()> {
             let dir = self.0.canonicalize()?;
-            let none = None::<&str>;
+            let no_value = None::<&str>;
             let found = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
             if !found.is_shared {
                 if !found.is_at_path {
-                    mount(Some(&dir), &dir, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+                    mount(Some(&dir), &dir, no_value, MsFlags::MS_BIND | MsFlags::MS_REC, no_value)?;
                 }
-                mount(none, &dir, none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)?;
+                mount(no_value, &dir, no_value, MsFlags::MS_SHARED | MsFlags::MS_REC, no_value)?;
             }
             Ok(())
         };
@@ -59,8 +59,8 @@ impl KubeletDir {
 }
 
 pub(crate) fn create_dir(dir: &Path) -> Result<(), VolumeError> {
-    let made = DirBuilder::new().recursive(true).mode(0o750).create(dir);
-    made.map_err(|cause| VolumeError::CreateDir { dir: dir.into(), cause })
+    let created = DirBuilder::new().recursive(true).mode(0o750).create(dir);
+    created.map_err(|cause| VolumeError::CreateDir { dir: dir.into(), cause })
 }
 
 /// Whether a path is a mount point. The path itself is not accessed, because a hung file system would block.

@@ -36,14 +36,14 @@ pub struct MountRecord {
 /// All of a node's records, by target path.
 pub struct MountRecords {
     dir: PathBuf,
-    all: Mutex<BTreeMap<String, MountRecord>>,
+    by_target: Mutex<BTreeMap<String, MountRecord>>,
 }
 
 impl MountRecords {
     pub fn open(dir: PathBuf) -> Result<MountRecords, VolumeError> {
         create_dir(&dir)?;
 
-        let mut all = BTreeMap::new();
+        let mut records = BTreeMap::new();
         let entries = fs::read_dir(&dir).map_err(|cause| VolumeError::ReadRecords { dir: dir.clone(), cause })?;
         for entry in entries.flatten() {
             let file = entry.path();
@@ -53,18 +53,20 @@ impl MountRecords {
                 continue;
             }
             match fs::read(&file).and_then(|bytes| Ok(skiff_json::from_slice::<MountRecord>(&bytes)?)) {
-                Ok(record) => drop(all.insert(record.target.clone(), record)),
+                Ok(record) => {
+                    records.insert(record.target.clone(), record);
+                }
                 Err(error) => {
                     tracing::error!(?file, "cannot read a volume record; unmount the volume manually: {error}")
                 }
             }
         }
 
-        Ok(MountRecords { dir, all: Mutex::new(all) })
+        Ok(MountRecords { dir, by_target: Mutex::new(records) })
     }
 
     pub fn find(&self, is_wanted: impl Fn(&MountRecord) -> bool) -> Vec<MountRecord> {
-        self.all.lock().values().filter(|record| is_wanted(record)).cloned().collect()
+        self.by_target.lock().values().filter(|record| is_wanted(record)).cloned().collect()
     }
 
     /// All stored records for the same volume.
@@ -73,7 +75,7 @@ impl MountRecords {
     }
 
     pub async fn save(&self, record: &MountRecord) -> Result<(), VolumeError> {
-        if self.all.lock().get(&record.target) == Some(record) {
+        if self.by_target.lock().get(&record.target) == Some(record) {
             return Ok(());
         }
         let dir = self.dir.clone();
@@ -87,13 +89,13 @@ impl MountRecords {
             File::open(&dir)?.sync_all()
         };
         run_blocking(move || write().map_err(VolumeError::WriteRecord)).await?;
-        self.all.lock().insert(record.target.clone(), record.clone());
+        self.by_target.lock().insert(record.target.clone(), record.clone());
         Ok(())
     }
 
     /// Not synced: a record that reappears after a power failure is cleaned up again.
     pub fn remove(&self, record: &MountRecord) {
         let _ = fs::remove_file(self.dir.join(hash(&[&record.target])));
-        self.all.lock().remove(&record.target);
+        self.by_target.lock().remove(&record.target);
     }
 }

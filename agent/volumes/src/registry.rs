@@ -85,12 +85,12 @@ impl DriverRegistry {
 
     /// Finds the newest driver with this name. There may be two during a replacement.
     pub async fn find(&self, kind: DriverKind, name: &str) -> Result<Driver, VolumeError> {
-        let find = |all: &BTreeMap<Socket, Driver>| {
-            let named = all.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
+        let find = |drivers: &BTreeMap<Socket, Driver>| {
+            let named = drivers.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
             named.max_by_key(|(socket, _)| socket.created).map(|(_, driver)| driver.clone())
         };
         let protocol = if kind == DriverKind::Volumes { "CSI" } else { "DRA" };
-        let _ = timeout(START_TIMEOUT, self.drivers.subscribe().wait_for(|all| find(all).is_some())).await;
+        let _ = timeout(START_TIMEOUT, self.drivers.subscribe().wait_for(|drivers| find(drivers).is_some())).await;
         find(&self.drivers.borrow()).ok_or_else(|| VolumeError::NoDriver { name: name.into(), protocol })
     }
 
@@ -100,7 +100,8 @@ impl DriverRegistry {
         loop {
             let found = sockets(&self.dir.0);
             known.retain(|socket, _| found.contains(socket));
-            self.drivers.send_if_modified(|all| all.extract_if(.., |socket, _| !found.contains(socket)).count() > 0);
+            self.drivers
+                .send_if_modified(|drivers| drivers.extract_if(.., |socket, _| !found.contains(socket)).count() > 0);
 
             for socket in found {
                 known.entry(socket.clone()).or_insert_with(|| {
@@ -165,7 +166,7 @@ impl DriverRegistry {
                         tracing::debug!("withdrawing the driver: its socket accepts no connections");
                         pause = POLL_INTERVAL;
                         has_warned = false;
-                        self.drivers.send_if_modified(|all| all.remove(&socket).is_some());
+                        self.drivers.send_if_modified(|drivers| drivers.remove(&socket).is_some());
                         // Wait for the driver, or its registrar would get a failure and exit too.
                         while connect(&endpoint).await.is_err() {
                             sleep(POLL_INTERVAL).await;
@@ -241,7 +242,7 @@ impl DriverRegistry {
 
         let insert = |capabilities| {
             let driver = Driver { name: name.clone(), socket: endpoint.clone(), capabilities, kind };
-            self.drivers.send_modify(|all| drop(all.insert(socket.clone(), driver)));
+            self.drivers.send_modify(|drivers| drop(drivers.insert(socket.clone(), driver)));
         };
         if kind == DriverKind::Devices {
             insert(Capabilities::default());
@@ -266,10 +267,10 @@ fn sockets(dir: &Path) -> Vec<Socket> {
         let found = std::fs::symlink_metadata(&path).ok().filter(|found| found.file_type().is_socket())?;
         Some(Socket { path, created: (found.mtime(), found.mtime_nsec()), is_registrar })
     };
-    let mut all: Vec<_> =
+    let mut sockets: Vec<_> =
         direct.chain(within("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
     // Oldest first, so that a flood of new sockets displaces no existing driver.
-    all.sort_by_key(|socket| socket.created);
-    all.truncate(SOCKETS_MAX);
-    all
+    sockets.sort_by_key(|socket| socket.created);
+    sockets.truncate(SOCKETS_MAX);
+    sockets
 }

@@ -9,8 +9,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// A shorter wait is normal on a busy node.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
-/// Awaits `step`, and logs in the current span while it lasts. `what` completes "still waiting for".
-pub fn log_if_slow<T>(what: &str, step: impl Future<Output = T>) -> impl Future<Output = T> {
+/// Awaits `step`, and logs in the current span while it lasts. `operation` completes "still waiting for".
+pub fn log_if_slow<T>(operation: &str, step: impl Future<Output = T>) -> impl Future<Output = T> {
     // An `async fn` would hold two copies of a large future.
     let mut step = Box::pin(step);
     async move {
@@ -23,9 +23,9 @@ pub fn log_if_slow<T>(what: &str, step: impl Future<Output = T>) -> impl Future<
 
             let waited = begun.elapsed();
             if waited < WARN_AFTER {
-                tracing::info!(seconds = waited.as_secs(), "still waiting for {what}");
+                tracing::info!(seconds = waited.as_secs(), "still waiting for {operation}");
             } else {
-                tracing::warn!(seconds = waited.as_secs(), "still waiting for {what}");
+                tracing::warn!(seconds = waited.as_secs(), "still waiting for {operation}");
             }
             pause = PAUSE_MAX.min(2 * pause);
         }
