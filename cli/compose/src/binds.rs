@@ -169,9 +169,10 @@ impl Request<'_> {
     /// A PVC that was deleted or only partly filled gets the source's content again, unless the source is only a part
     /// of it.
     fn fill_again(&self, context: &mut Context<'_>, claim: &str) {
-        let own = self.recorded(context).map_or_else(|| self.source.to_owned(), |bind| bind.source);
-        let is_above =
-            |other: &Bind| other.source != own && own.starts_with(&other.source) && other.place != Place::Copy;
+        let recorded_source = self.recorded(context).map_or_else(|| self.source.to_owned(), |bind| bind.source);
+        let is_above = |other: &Bind| {
+            other.source != recorded_source && recorded_source.starts_with(&other.source) && other.place != Place::Copy
+        };
         let is_part = context.result.record.binds.values().any(is_above);
         let is_local = self.is_of_project(context)
             || (self.is_written(context) && !self.needs_node && context.settings.node.is_none());

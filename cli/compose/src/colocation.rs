@@ -19,11 +19,13 @@ fn claims(draft: &Draft) -> Vec<String> {
 pub fn find_groups(drafts: &mut [Draft]) {
     let claims: Vec<_> = drafts.iter().map(claims).collect();
     let mut groups: Vec<_> = (0..drafts.len()).collect();
-    for (a, b) in (0..drafts.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
-        if claims[a].iter().any(|claim| claims[b].contains(claim)) {
-            let from = groups[a].max(groups[b]);
-            let to = groups[a].min(groups[b]);
-            groups.iter_mut().filter(|group| **group == from).for_each(|group| *group = to);
+    for (later, earlier) in (0..drafts.len()).flat_map(|later| (0..later).map(move |earlier| (later, earlier))) {
+        if claims[later].iter().any(|claim| claims[earlier].contains(claim)) {
+            let from = groups[later].max(groups[earlier]);
+            let to = groups[later].min(groups[earlier]);
+            for group in groups.iter_mut().filter(|group| **group == from) {
+                *group = to;
+            }
         }
     }
 

@@ -33,8 +33,8 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     if let Some(dir) = draft.fields.text("working_dir")? {
         draft.container["workingDir"] = dir.into();
     }
-    for (own, key) in [("tty", "tty"), ("stdin_open", "stdin")] {
-        if draft.fields.is_set(own)? {
+    for (compose_key, key) in [("tty", "tty"), ("stdin_open", "stdin")] {
+        if draft.fields.is_set(compose_key)? {
             draft.container[key] = true.into();
         }
     }
@@ -65,8 +65,8 @@ fn hooks(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
 
 /// Escapes text in which Kubernetes would expand `$(NAME)` and `$$`.
 pub fn literal(text: &str) -> String {
-    let doubled = |(at, c): (usize, char)| {
-        (c == '$' && text[at + 1..].starts_with(['$', '('])).then_some('$').into_iter().chain([c])
+    let doubled = |(at, character): (usize, char)| {
+        (character == '$' && text[at + 1..].starts_with(['$', '('])).then_some('$').into_iter().chain([character])
     };
     text.char_indices().flat_map(doubled).collect()
 }

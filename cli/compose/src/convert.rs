@@ -34,10 +34,13 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
 /// in one of the others does not concern the selected ones.
 fn copy_placement(project: &Project, settings: &Settings, conversion: &mut Conversion) {
     let services = [project.enabled_services(&settings.profiles), settings.services.clone()].concat();
-    if let Ok(whole) = convert_selected(project, &Settings { services, ..settings.clone() }) {
+    if let Ok(full_conversion) = convert_selected(project, &Settings { services, ..settings.clone() }) {
         for service in &mut conversion.services {
-            let placed =
-                whole.services.iter().find(|other| other.name == service.name).and_then(|other| other.objects.last());
+            let placed = full_conversion
+                .services
+                .iter()
+                .find(|other| other.name == service.name)
+                .and_then(|other| other.objects.last());
             let (Some(placed), Some(workload)) = (placed, service.objects.last_mut()) else { continue };
             for (part, key) in [("metadata", "labels"), ("spec", "nodeSelector"), ("spec", "affinity")] {
                 if let Some(value) = placed["spec"]["template"][part].get(key) {
@@ -83,7 +86,9 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
         workload::convert(&mut context, &mut draft)?;
         unsupported::report(&mut context, draft.fields)?;
         if settings.one_off.as_ref() == Some(&draft.service.name) {
-            draft.service.objects.iter_mut().for_each(|object| meta::set_label(object, ONE_OFF_LABEL, "true"));
+            for object in &mut draft.service.objects {
+                meta::set_label(object, ONE_OFF_LABEL, "true");
+            }
         }
         context.result.services.push(draft.service);
     }

@@ -143,12 +143,14 @@ pub fn read(root: &Path) -> anyhow::Result<Option<Vec<File>>> {
     while let Some(path) = pending.pop() {
         let reading = || format!("reading {}", path.display());
         // Files that a container wrote as another user are unreadable, and are data rather than configuration.
-        let (metadata, entries) =
-            match path.metadata().and_then(|m| Ok((m.clone(), m.is_dir().then(|| path.read_dir()).transpose()?))) {
-                Ok(found) => found,
-                Err(_) if path != root => return Ok(None),
-                Err(error) => bail!("{}: {error}", reading()),
-            };
+        let (metadata, entries) = match path
+            .metadata()
+            .and_then(|metadata| Ok((metadata.clone(), metadata.is_dir().then(|| path.read_dir()).transpose()?)))
+        {
+            Ok(found) => found,
+            Err(_) if path != root => return Ok(None),
+            Err(error) => bail!("{}: {error}", reading()),
+        };
 
         bytes += if metadata.is_file() { metadata.len() } else { 0 };
         entry_count += 1;
@@ -202,7 +204,7 @@ pub fn bind(context: &Context<'_>, draft: &mut Draft, source: &Path, target: &st
 
 /// A valid key of a ConfigMap or Secret for a path.
 fn key(path: &str) -> String {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let is_valid = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     match path.chars().all(is_valid) && !path.starts_with("..") && path.len() < 200 {
         true => path.to_owned(),
         false => for_path("", path),

@@ -49,9 +49,17 @@ impl Project {
         active.extend(listed.iter().flat_map(|list| list.split(',')).map(str::trim));
 
         let is_enabled = |service: &Value| {
-            let own = &service["profiles"];
-            let own: Vec<_> = own.as_array().into_iter().flatten().chain([own]).filter_map(scalar).collect();
-            own.is_empty() || active.contains(&"*") || own.iter().any(|profile| active.contains(&profile.as_str()))
+            let service_profiles = &service["profiles"];
+            let service_profiles: Vec<_> = service_profiles
+                .as_array()
+                .into_iter()
+                .flatten()
+                .chain([service_profiles])
+                .filter_map(scalar)
+                .collect();
+            service_profiles.is_empty()
+                || active.contains(&"*")
+                || service_profiles.iter().any(|profile| active.contains(&profile.as_str()))
         };
         let services = self.document["services"].as_object().into_iter().flatten();
         services.filter(|(_, service)| is_enabled(service)).map(|(name, _)| name.clone()).collect()
@@ -67,9 +75,10 @@ impl Project {
             .collect();
         let volumes = self.document["volumes"].as_object().into_iter().flatten();
         let volumes = volumes.filter(|(key, _)| mounts.iter().any(|mount| mount["source"] == key.as_str()));
-        let own = volumes
+        let named_volumes = volumes
             .filter(|(_, volume)| volume.get("external").is_none_or(|value| *value == false || *value == "false"));
-        own.map(|(key, volume)| dns_label(volume["name"].as_str().filter(|name| !name.is_empty()).unwrap_or(key)))
+        named_volumes
+            .map(|(key, volume)| dns_label(volume["name"].as_str().filter(|name| !name.is_empty()).unwrap_or(key)))
             .collect()
     }
 
@@ -79,7 +88,9 @@ impl Project {
         document["name"] = self.name.as_str().into();
         for (_, service) in members(&mut document, "services") {
             let mounts = service.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
-            mounts.filter_map(Value::as_object_mut).for_each(|mount| mount.retain(|key, _| key != "relative"));
+            for mount in mounts.filter_map(Value::as_object_mut) {
+                mount.retain(|key, _| key != "relative");
+            }
         }
         escape_dollars(&mut document);
         document
@@ -98,8 +109,10 @@ fn escape_dollars(value: &mut Value) {
 impl Source {
     /// The project's name. It needs no file if it was given.
     pub fn name(&self) -> anyhow::Result<String> {
-        let given = self.name.as_ref().or(self.environment.get("COMPOSE_PROJECT_NAME"));
-        given.filter(|name| !name.is_empty()).map_or_else(|| Ok(self.locate()?.0.name), |name| Ok(dns_label(name)))
+        let explicit_name = self.name.as_ref().or(self.environment.get("COMPOSE_PROJECT_NAME"));
+        explicit_name
+            .filter(|name| !name.is_empty())
+            .map_or_else(|| Ok(self.locate()?.0.name), |name| Ok(dns_label(name)))
     }
 
     pub fn load(&self) -> anyhow::Result<Project> {
@@ -130,12 +143,12 @@ impl Source {
 
         let mut name = dir.file_name().map_or("default".into(), |name| name.to_string_lossy().into_owned());
         for file in &files {
-            if let Some(own) = scalar(&parse(file)?.0["name"]) {
-                name = variables.interpolate(&own).with_context(|| format!("{}: name", file.display()))?;
+            if let Some(declared_name) = scalar(&parse(file)?.0["name"]) {
+                name = variables.interpolate(&declared_name).with_context(|| format!("{}: name", file.display()))?;
             }
         }
-        let given = self.name.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME"));
-        let name = given.filter(|name| !name.is_empty()).cloned().unwrap_or(name);
+        let explicit_name = self.name.as_ref().or(variables.values.get("COMPOSE_PROJECT_NAME"));
+        let name = explicit_name.filter(|name| !name.is_empty()).cloned().unwrap_or(name);
         variables.values.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
 
         Ok((Project { name: dns_label(&name), dir, document: Value::Null, variables, files: files.clone() }, files))
@@ -229,7 +242,9 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value
             normalize(service, dir).map_err(|error| anyhow!("services.{name}.{error:#}"))?;
         }
         for key in ["secrets", "configs"] {
-            members(&mut document, key).for_each(|(_, definition)| make_absolute(dir, definition.get_mut("file")));
+            for (_, definition) in members(&mut document, key) {
+                make_absolute(dir, definition.get_mut("file"));
+            }
         }
         anyhow::Ok(())
     };
@@ -244,13 +259,13 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
         let written = read(file, dir, variables)?;
         let mut document = written.0.clone();
         for (name, service) in members(&mut document, "services") {
-            *service = extended(&written, name, dir, variables, 0)?;
+            *service = resolve_extends(&written, name, dir, variables, 0)?;
         }
 
         let mut document = Fields::new(String::new(), document)?;
         for mut include in document.list("include") {
             long_form(&mut include, "path").context("include")?;
-            merge("", &mut merged, included(Fields::new("include".into(), include)?, dir, variables, depth)?);
+            merge("", &mut merged, load_include(Fields::new("include".into(), include)?, dir, variables, depth)?);
         }
         written.1.remove_replaced(&mut merged, &[]);
         merge("", &mut merged, document.rest.into());
@@ -258,7 +273,7 @@ fn read_all(files: &[PathBuf], dir: &Path, variables: &Variables, depth: usize) 
     Ok(merged)
 }
 
-fn included(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) -> anyhow::Result<Value> {
+fn load_include(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) -> anyhow::Result<Value> {
     let mut paths = |key| anyhow::Ok(include.texts(key)?.iter().map(|path| absolute(dir, path)).collect::<Vec<_>>());
     let files = paths("path")?;
     let env_files = paths("env_file")?;
@@ -271,7 +286,7 @@ fn included(mut include: Fields, dir: &Path, outer: &Variables, depth: usize) ->
 }
 
 /// A service of `document`, merged into those that it extends.
-fn extended(
+fn resolve_extends(
     document: &(Value, Tags),
     name: &str,
     dir: &Path,
@@ -290,10 +305,10 @@ fn extended(
     let parent = extends.required("service")?;
 
     let mut base = match extends.text("file")?.map(|file| absolute(dir, &file)) {
-        None => extended(document, &parent, dir, variables, depth + 1)?,
+        None => resolve_extends(document, &parent, dir, variables, depth + 1)?,
         Some(file) => {
             let dir = file.parent().unwrap_or(dir);
-            extended(&read(&file, dir, variables)?, &parent, dir, variables, depth + 1)?
+            resolve_extends(&read(&file, dir, variables)?, &parent, dir, variables, depth + 1)?
         }
     };
 

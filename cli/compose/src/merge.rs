@@ -11,7 +11,9 @@ pub fn absolute(dir: &Path, path: &str) -> PathBuf {
     let joined = home.map_or_else(|| dir.join(path), |home| home.join(path[1..].trim_start_matches('/')));
     joined.components().fold(PathBuf::new(), |mut clean, part| {
         match part {
-            Component::ParentDir => drop(clean.pop()),
+            Component::ParentDir => {
+                clean.pop();
+            }
             part => clean.push(part),
         }
         clean
@@ -31,16 +33,16 @@ pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
             "environment" | "labels" | "annotations" | "sysctls" | "depends_on" | "networks" => to_mapping(value),
             "deploy" => value.get_mut("labels").map_or(Ok(()), to_mapping),
             "build" => build(value, dir),
-            "volumes" => each(value, |item| volume(item, dir)),
-            "secrets" | "configs" => each(value, |item| long_form(item, "source")),
+            "volumes" => change_items(value, |item| volume(item, dir)),
+            "secrets" | "configs" => change_items(value, |item| long_form(item, "source")),
             "env_file" => {
-                each(value, |item| long_form(item, "path").map(|()| make_absolute(dir, item.get_mut("path"))))
+                change_items(value, |item| long_form(item, "path").map(|()| make_absolute(dir, item.get_mut("path"))))
             }
-            "label_file" => each(value, |item| {
+            "label_file" => change_items(value, |item| {
                 make_absolute(dir, Some(item));
                 Ok(())
             }),
-            "dns" | "dns_search" | "tmpfs" => each(value, |_| Ok(())),
+            "dns" | "dns_search" | "tmpfs" => change_items(value, |_| Ok(())),
             _ => Ok(()),
         };
         result.with_context(|| key.clone())?;
@@ -48,7 +50,7 @@ pub fn normalize(service: &mut Map, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn each(list: &mut Value, change: impl Fn(&mut Value) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn change_items(list: &mut Value, change: impl Fn(&mut Value) -> anyhow::Result<()>) -> anyhow::Result<()> {
     if !list.is_array() {
         *list = json!([list.take()]);
     }
@@ -83,7 +85,7 @@ fn build(build: &mut Value, dir: &Path) -> anyhow::Result<()> {
     for (key, value) in build.as_object_mut().into_iter().flatten() {
         match key.as_str() {
             "args" | "labels" => to_mapping(value)?,
-            "secrets" => each(value, |item| long_form(item, "source"))?,
+            "secrets" => change_items(value, |item| long_form(item, "source"))?,
             _ => {}
         }
     }
@@ -134,7 +136,9 @@ pub fn merge(key: &str, base: &mut Value, over: Value) {
         (Value::Object(base), Value::Object(over)) => {
             for (name, value) in over {
                 match key {
-                    "environment" | "args" => drop(base.insert(name, value)),
+                    "environment" | "args" => {
+                        base.insert(name, value);
+                    }
                     _ => merge(&name, base.entry(&name).or_insert(Value::Null), value),
                 }
             }

@@ -24,7 +24,7 @@ pub fn hash(bytes: impl AsRef<[u8]>) -> String {
 
 /// Turns any name into an RFC 1123 label. A long name is shortened with a hash, so that it stays distinct.
 pub fn dns_label(name: &str) -> String {
-    let label = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let label = name.to_lowercase().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     match label.trim_matches('-') {
         "" => format!("x{}", &hash(name)[..8]),
         long if long.len() > LABEL_MAX => format!("{}-{}", &long[..LABEL_MAX - 9], &hash(name)[..8]),
@@ -35,7 +35,7 @@ pub fn dns_label(name: &str) -> String {
 /// The name of an object for a path. Different paths get different names.
 pub fn for_path(service: &str, path: &str) -> String {
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let parts = [service, last.trim_matches(|c: char| !c.is_ascii_alphanumeric()), &hash(path)[..4]];
+    let parts = [service, last.trim_matches(|character: char| !character.is_ascii_alphanumeric()), &hash(path)[..4]];
     dns_label(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-"))
 }
 

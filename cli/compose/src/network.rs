@@ -54,12 +54,12 @@ pub fn name_services(context: &mut Context<'_>, drafts: &mut [(String, Draft)]) 
             }
             Some(_) => {}
             None => {
-                let Some((_, draft)) = drafts.iter_mut().find(|(own, _)| *own == service) else { continue };
+                let Some((_, draft)) = drafts.iter_mut().find(|(name, _)| *name == service) else { continue };
                 let networks = shared_networks(context, draft)?;
-                let own = draft.host.as_ref().unwrap_or(&draft.service.name);
+                let host_name = draft.host.as_ref().unwrap_or(&draft.service.name);
                 // Without a cluster IP, every port is reachable, declared or not.
-                let spec = json!({"clusterIP": "None", "selector": selector(&context.project.name, own)});
-                let mut object = context.object("Service", &label, Some(own), json!({"spec": spec}));
+                let spec = json!({"clusterIP": "None", "selector": selector(&context.project.name, host_name)});
+                let mut object = context.object("Service", &label, Some(host_name), json!({"spec": spec}));
                 object["metadata"]["annotations"] = json!({PUBLISH_UNREADY: "true", NETWORKS: networks.join(",")});
                 draft.service.objects.push(object);
                 owners.insert(label, service);
@@ -94,7 +94,9 @@ fn shared_name(network: &mut Fields, key: &str) -> anyhow::Result<Option<String>
 /// Adds the rules for published ports and Ingresses to the pod's NetworkPolicy.
 pub fn open_ports(draft: &mut Draft) {
     if let Some(policy) = draft.service.objects.iter_mut().find(|object| object["kind"] == "NetworkPolicy") {
-        draft.admitted.drain(..).for_each(|rule| push(&mut policy["spec"]["ingress"], rule));
+        for rule in draft.admitted.drain(..) {
+            push(&mut policy["spec"]["ingress"], rule);
+        }
     }
 }
 
@@ -205,8 +207,8 @@ fn resolver(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> 
         Some(Value::Object(_)) => {
             let mut hosts = draft.fields.mapping("extra_hosts")?;
             let names: Vec<_> = hosts.rest.keys().cloned().collect();
-            let each = |name: &String| Ok(hosts.texts(name)?.iter().map(|ip| format!("{name}={ip}")).collect());
-            names.iter().map(each).collect::<anyhow::Result<Vec<Vec<_>>>>()?.concat()
+            let entries_of = |name: &String| Ok(hosts.texts(name)?.iter().map(|ip| format!("{name}={ip}")).collect());
+            names.iter().map(entries_of).collect::<anyhow::Result<Vec<Vec<_>>>>()?.concat()
         }
         _ => draft.fields.texts("extra_hosts")?,
     };

@@ -36,7 +36,9 @@ impl OneOff {
             key => !matches!(key, "container_name" | "hostname" | "labels" | "label_file" | "scale" | "healthcheck"),
         });
         if let Some(Value::Object(networks)) = keys.get_mut("networks") {
-            networks.values_mut().for_each(|settings| *settings = Value::Null);
+            for settings in networks.values_mut() {
+                *settings = Value::Null;
+            }
         }
         if let Some(Value::Object(deploy)) = keys.get_mut("deploy") {
             deploy.retain(|key, _| key == "resources" || key == "placement");

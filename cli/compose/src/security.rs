@@ -9,13 +9,13 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     user(draft)?;
     draft.pod["securityContext"]["seccompProfile"] = json!({"type": "RuntimeDefault"});
 
-    for (own, key) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
-        if draft.fields.is_set(own)? {
+    for (compose_key, key) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
+        if draft.fields.is_set(compose_key)? {
             draft.container["securityContext"][key] = true.into();
         }
     }
-    for (own, key) in [("cap_add", "add"), ("cap_drop", "drop")] {
-        for name in draft.fields.texts(own)? {
+    for (compose_key, key) in [("cap_add", "add"), ("cap_drop", "drop")] {
+        for name in draft.fields.texts(compose_key)? {
             let name = name.to_uppercase();
             push(&mut draft.container["securityContext"]["capabilities"][key], name.trim_start_matches("CAP_").into());
         }
@@ -30,14 +30,14 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 
     // These values describe what every pod has.
     for (key, usual) in [("userns_mode", "host"), ("runtime", "runc"), ("ipc", "private"), ("ipc", "shareable")] {
-        draft.fields.rest.retain(|own, value| own != key || *value != usual);
+        draft.fields.rest.retain(|name, value| name != key || *value != usual);
     }
-    for (own, key) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
-        match draft.fields.text(own)?.as_deref() {
+    for (compose_key, key) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
+        match draft.fields.text(compose_key)?.as_deref() {
             None => {}
             Some("host") => draft.pod[key] = true.into(),
             Some(other) => {
-                context.warn(format!("{}: {other:?} is not supported and has no effect", draft.fields.at(own)))
+                context.warn(format!("{}: {other:?} is not supported and has no effect", draft.fields.at(compose_key)))
             }
         }
     }

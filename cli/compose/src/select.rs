@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 
 /// The wanted services and their dependencies, in start order, with their names in the file. The services that share a
 /// pod are selected together.
-pub fn select(context: &mut Context<'_>, mut all: Vec<(String, Fields)>) -> anyhow::Result<Vec<(String, Draft)>> {
+pub fn select(context: &mut Context<'_>, mut services: Vec<(String, Fields)>) -> anyhow::Result<Vec<(String, Draft)>> {
     let settings = context.settings;
     let mut enabled = context.project.enabled_services(&settings.profiles);
-    for (_, fields) in &mut all {
+    for (_, fields) in &mut services {
         fields.texts("profiles")?;
     }
 
     let wanted = if settings.services.is_empty() { enabled.clone() } else { settings.services.clone() };
     enabled.extend(settings.services.iter().cloned());
-    let mut order = Order { all: &all.into_iter().collect(), enabled, path: Vec::new(), done: Vec::new() };
+    let mut order = Order { services: &services.into_iter().collect(), enabled, path: Vec::new(), done: Vec::new() };
     for name in &wanted {
         order.visit(context, name)?;
     }
@@ -30,7 +30,7 @@ pub fn select(context: &mut Context<'_>, mut all: Vec<(String, Fields)>) -> anyh
 
 /// A depth-first walk of `depends_on`.
 struct Order<'a> {
-    all: &'a BTreeMap<String, Fields>,
+    services: &'a BTreeMap<String, Fields>,
     enabled: Vec<String>,
     path: Vec<String>,
     done: Vec<(String, Draft)>,
@@ -38,14 +38,14 @@ struct Order<'a> {
 
 impl Order<'_> {
     fn visit(&mut self, context: &mut Context<'_>, wanted: &str) -> anyhow::Result<()> {
-        let name = host_of(self.all, wanted)?;
+        let name = host_of(self.services, wanted)?;
         if self.done.iter().any(|(done, _)| done == name) {
             return Ok(());
         }
         if self.path.iter().any(|open| open == name) {
             bail!("depends_on forms a cycle: {} -> {name}", self.path.join(" -> "));
         }
-        self.all.get(name).with_context(|| match self.path.last() {
+        self.services.get(name).with_context(|| match self.path.last() {
             Some(parent) => format!("services.{parent} depends on {name}, which is not defined"),
             None => format!("the service {name} is not defined"),
         })?;
@@ -53,8 +53,8 @@ impl Order<'_> {
         self.path.push(name.to_owned());
         let mut host = self.draft(context, name, name)?;
         let mut guests = Vec::new();
-        for other in self.all.keys().filter(|other| *other != name) {
-            if (other == wanted || self.enabled.contains(other)) && host_of(self.all, other)? == name {
+        for other in self.services.keys().filter(|other| *other != name) {
+            if (other == wanted || self.enabled.contains(other)) && host_of(self.services, other)? == name {
                 let mut guest = self.draft(context, other, name)?;
                 guest.host = Some(host.service.name.clone());
                 host.service.depends_on.append(&mut guest.service.depends_on);
@@ -73,7 +73,7 @@ impl Order<'_> {
     fn draft(&mut self, context: &mut Context<'_>, name: &str, host: &str) -> anyhow::Result<Draft> {
         let label = dns_label(name);
         let mut draft = Draft {
-            fields: self.all[name].clone(),
+            fields: self.services[name].clone(),
             metadata: json!({"labels": selector(&context.project.name, &label)}),
             // Docker gives containers neither API credentials nor variables such as DB_PORT=tcp://10.43.0.5:3306.
             pod: json!({"automountServiceAccountToken": false, "enableServiceLinks": false}),
@@ -95,7 +95,7 @@ impl Order<'_> {
             }
 
             let is_needed = settings.flag("required")? != Some(false) || self.enabled.contains(&other);
-            let other_host = host_of(self.all, &other)?;
+            let other_host = host_of(self.services, &other)?;
             ensure!(
                 condition != Condition::Completed || (other_host == other && other != host),
                 "{}: {other} shares a network, so its completion cannot be awaited; use service_started",
@@ -116,10 +116,10 @@ impl Order<'_> {
         for link in draft.fields.clone().texts("links")? {
             let other = link.split(':').next().unwrap_or_default();
             self.visit(context, other)?;
-            draft.service.depends_on.push((dns_label(host_of(self.all, other)?), Condition::Started));
+            draft.service.depends_on.push((dns_label(host_of(self.services, other)?), Condition::Started));
         }
         for (other, _) in crate::volumes_from::sources(&mut draft.fields.clone())? {
-            let other_host = host_of(self.all, &other)?;
+            let other_host = host_of(self.services, &other)?;
             if other_host != host {
                 self.visit(context, &other)?;
                 draft.service.depends_on.push((dns_label(other_host), Condition::Started));

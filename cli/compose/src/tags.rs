@@ -16,7 +16,9 @@ struct Tag {
 impl Tags {
     /// Removes the keys with `!reset` from their own document.
     pub fn remove_reset(&self, document: &mut Value) {
-        self.0.iter().filter(|tag| tag.is_reset).for_each(|tag| remove(document, &tag.path));
+        for tag in self.0.iter().filter(|tag| tag.is_reset) {
+            remove(document, &tag.path);
+        }
     }
 
     /// Removes all tagged keys from `base`, which is the earlier value at `prefix`.
@@ -82,7 +84,9 @@ impl<'de> Visitor<'de> for Tags {
                 Some(tag @ ("!reset" | "!override")) => below.push(Tag { path: Vec::new(), is_reset: tag == "!reset" }),
                 Some(tag) => return Err(A::Error::custom(format!("the tag {tag} is not !reset or !override"))),
             }
-            below.iter_mut().for_each(|tag| tag.path.insert(0, key.clone()));
+            for tag in &mut below {
+                tag.path.insert(0, key.clone());
+            }
             self.0.extend(below);
         }
         Ok(self)

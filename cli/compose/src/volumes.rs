@@ -241,7 +241,7 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
             bind(context, draft, &entry.path, request, &mut mount)?
         }
         ("volume", Some(key)) => {
-            named(context, draft, context.definition("volumes", &key, &entry.path)?, &key, &mut mount)?
+            mount_named_volume(context, draft, context.definition("volumes", &key, &entry.path)?, &key, &mut mount)?
         }
         ("volume", None) if keep_deployed_mount(context, draft, &target)? => None,
         ("volume", None) => anonymous(context, draft, &target)?,
@@ -259,7 +259,7 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft, mut entry: Fields) -> any
     [volume, tmpfs, options, entry].into_iter().try_for_each(|rest| unsupported::report(context, rest))
 }
 
-fn named(
+fn mount_named_volume(
     context: &mut Context<'_>,
     draft: &mut Draft,
     mut volume: Fields,
@@ -398,7 +398,9 @@ fn bind(
         }
         Place::Copy => {
             match if source.exists() { files::read(source)? } else { Some(Vec::new()) } {
-                Some(found) => drop(files::bind(context, draft, source, &target, Some(&found))),
+                Some(found) => {
+                    files::bind(context, draft, source, &target, Some(&found));
+                }
                 None => context.result.missing.push(format!(
                     "{path}: {shown} no longer fits into a copy; to mount it from a node, pass --rebind {shown}"
                 )),

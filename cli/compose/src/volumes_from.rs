@@ -34,7 +34,7 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draft]) 
 
         for mount in meta::list_at(container, &["volumeMounts"]) {
             let target = Path::new(meta::str_at(mount, &["mountPath"]));
-            let is_at_target = |own: &Value| Path::new(meta::str_at(own, &["mountPath"])) == target;
+            let is_at_target = |mount: &Value| Path::new(meta::str_at(mount, &["mountPath"])) == target;
             let is_taken = meta::list_at(&draft.container, &["volumeMounts"]).iter().any(is_at_target);
             let volume = meta::list_at(&source.pod, &["volumes"]).iter().find(|found| found["name"] == mount["name"]);
             // As in Docker, a tmpfs is not shared.

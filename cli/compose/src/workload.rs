@@ -54,7 +54,9 @@ fn update_order(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Field
     match update.text("order")?.as_deref() {
         Some("stop-first") if draft.replicas == 1 => draft.is_exclusive = true,
         Some("start-first") if !draft.is_exclusive => {}
-        Some(_) => drop(update.rest.insert("order".into(), Value::Null)),
+        Some(_) => {
+            update.rest.insert("order".into(), Value::Null);
+        }
         None => {}
     }
 
@@ -121,17 +123,17 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         set_restart_policy(draft, restart.as_deref());
     }
 
-    let mut own = draft.container.take();
-    if draft.starts_first && !own["readinessProbe"].is_null() {
+    let mut container = draft.container.take();
+    if draft.starts_first && !container["readinessProbe"].is_null() {
         // The other containers wait for the startup probe of a sidecar.
-        own["restartPolicy"] = "Always".into();
-        if own["startupProbe"].is_null() {
-            own["startupProbe"] = own["readinessProbe"].clone();
-            own["startupProbe"]["failureThreshold"] = 1_000_000.into();
+        container["restartPolicy"] = "Always".into();
+        if container["startupProbe"].is_null() {
+            container["startupProbe"] = container["readinessProbe"].clone();
+            container["startupProbe"]["failureThreshold"] = 1_000_000.into();
         }
-        draft.pod["initContainers"] = json!([own]);
+        draft.pod["initContainers"] = json!([container]);
     } else {
-        draft.guests.insert(0, own);
+        draft.guests.insert(0, container);
     }
     draft.pod["containers"] = json!(draft.guests);
     kept_files::annotate(context, draft);
@@ -159,11 +161,11 @@ fn resources(context: &mut Context<'_>, draft: &mut Draft, mut section: Fields) 
 
     let mut limits = section.mapping("limits")?;
     let mut reserved = section.mapping("reservations")?;
-    let own = &mut draft.fields;
-    let memory = limits.bytes("memory")?.or(own.bytes("mem_limit")?);
-    let reserved_memory = reserved.bytes("memory")?.or(own.bytes("mem_reservation")?);
+    let fields = &mut draft.fields;
+    let memory = limits.bytes("memory")?.or(fields.bytes("mem_limit")?);
+    let reserved_memory = reserved.bytes("memory")?.or(fields.bytes("mem_reservation")?);
     let amounts =
-        [("cpu", cpus(&mut limits)?.or(cpus(own)?), cpus(&mut reserved)?), ("memory", memory, reserved_memory)];
+        [("cpu", cpus(&mut limits)?.or(cpus(fields)?), cpus(&mut reserved)?), ("memory", memory, reserved_memory)];
 
     for (name, limit, request) in amounts {
         // Without a request, Kubernetes would reserve the whole limit.

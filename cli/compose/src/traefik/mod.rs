@@ -50,9 +50,9 @@ pub fn with_label_files(project: &Project) -> anyhow::Result<Project> {
 }
 
 pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
-    let mut own = labels(&draft.fields.rest.get("deploy").unwrap_or(&Value::Null)["labels"]);
-    own.extend(draft.fields.rest.get("labels").map(labels).unwrap_or_default());
-    let routers = section(&own, "routers");
+    let mut service_labels = labels(&draft.fields.rest.get("deploy").unwrap_or(&Value::Null)["labels"]);
+    service_labels.extend(draft.fields.rest.get("labels").map(labels).unwrap_or_default());
+    let routers = section(&service_labels, "routers");
     if !context.result.record.has_ingresses {
         if !routers.is_empty() {
             context.warn("Traefik cannot read labels here; --traefik turns its routers into Ingresses".into());
@@ -67,18 +67,20 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
         return Ok(());
     }
 
-    if routers.is_empty() || own.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+    if routers.is_empty()
+        || service_labels.get("traefik.enable").is_some_and(|value| value.eq_ignore_ascii_case("false"))
+    {
         return Ok(());
     }
     draft.fields.take("labels");
-    for key in own.keys().filter(|key| key.starts_with("traefik.tcp.") || key.starts_with("traefik.udp.")) {
+    for key in service_labels.keys().filter(|key| key.starts_with("traefik.tcp.") || key.starts_with("traefik.udp.")) {
         context.warn(format!("{}.{key} is not supported and has no effect", draft.fields.at("labels")));
     }
 
     let mut routes = BTreeMap::<Match, Route>::new();
     for (name, router) in &routers {
         let about = format!("{}: the router {name}", draft.fields.at("labels"));
-        let route = route(context, draft, &own, name, router).context(about.clone())?;
+        let route = route(context, draft, &service_labels, name, router).context(about.clone())?;
         let matches = router.get("rule").and_then(|text| rule::parse(text));
         // Another router could serve the requests that this one protects.
         ensure!(
@@ -97,11 +99,18 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     Ok(())
 }
 
-fn route(context: &Context<'_>, draft: &Draft, own: &Labels, name: &str, router: &Labels) -> anyhow::Result<Route> {
+fn route(
+    context: &Context<'_>,
+    draft: &Draft,
+    service_labels: &Labels,
+    name: &str,
+    router: &Labels,
+) -> anyhow::Result<Route> {
     let services: Vec<_> =
-        context.project.document["services"].as_object().into_iter().flat_map(|all| all.values()).collect();
-    let all = services.iter().flat_map(|service| [&service["labels"], &service["deploy"]["labels"]]).flat_map(labels);
-    let defined = section(&all.collect(), "middlewares");
+        context.project.document["services"].as_object().into_iter().flat_map(|services| services.values()).collect();
+    let all_labels =
+        services.iter().flat_map(|service| [&service["labels"], &service["deploy"]["labels"]]).flat_map(labels);
+    let defined = section(&all_labels.collect(), "middlewares");
 
     let mut effects = Effects::default();
     for (key, value) in router {
@@ -122,7 +131,7 @@ fn route(context: &Context<'_>, draft: &Draft, own: &Labels, name: &str, router:
         }
     }
 
-    let backends = section(own, "services");
+    let backends = section(service_labels, "services");
     let named = router.get("service").map(|name| name.to_lowercase().replace("@docker", ""));
     let backend = named.map_or(backends.values().next(), |name| backends.get(&name));
     let setting = |key: &str| backend?.get(&format!("loadbalancer.server.{key}"));
@@ -165,11 +174,11 @@ impl Route {
         effects.stripped_prefixes.extend_from_slice(&other.effects.stripped_prefixes);
         effects.ignored.extend_from_slice(&other.effects.ignored);
         effects.closed_by = effects.closed_by.take().or(other.effects.closed_by.clone());
-        for (own, more) in
+        for (list, extra) in
             [(&mut effects.users, &other.effects.users), (&mut effects.source_ranges, &other.effects.source_ranges)]
         {
-            if let Some(more) = more
-                && own.get_or_insert_with(|| more.clone()) != more
+            if let Some(extra) = extra
+                && list.get_or_insert_with(|| extra.clone()) != extra
             {
                 effects.closed_by =
                     Some(format!("the router {} has the same rule with other restrictions", other.router));

@@ -28,16 +28,21 @@ fn any_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
 }
 
 fn all_of(rest: &mut &str, depth: usize) -> Option<Vec<Match>> {
-    let both = |a: &Match, b: &Match| {
-        let overlaps = (a.host.is_some() && b.host.is_some()) || (a.path.is_some() && b.path.is_some());
-        let host = a.host.clone().or(b.host.clone());
-        (!overlaps).then(|| Match { host, path: a.path.clone().or(b.path.clone()), is_exact: a.is_exact || b.is_exact })
+    let intersect = |left: &Match, right: &Match| {
+        let overlaps = (left.host.is_some() && right.host.is_some()) || (left.path.is_some() && right.path.is_some());
+        let host = left.host.clone().or(right.host.clone());
+        (!overlaps).then(|| Match {
+            host,
+            path: left.path.clone().or(right.path.clone()),
+            is_exact: left.is_exact || right.is_exact,
+        })
     };
 
     let mut matches = matcher(rest, depth)?;
     while skip(rest, "&&") {
         let others = matcher(rest, depth)?;
-        matches = matches.iter().flat_map(|a| others.iter().map(|b| both(a, b))).collect::<Option<_>>()?;
+        matches =
+            matches.iter().flat_map(|left| others.iter().map(|right| intersect(left, right))).collect::<Option<_>>()?;
     }
     Some(matches)
 }

@@ -16,8 +16,8 @@ pub struct Variables {
 }
 
 fn name_length(text: &str) -> usize {
-    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
-    if text.starts_with(|c: char| c.is_ascii_digit()) { 0 } else { end }
+    let end = text.find(|character: char| !character.is_ascii_alphanumeric() && character != '_').unwrap_or(text.len());
+    if text.starts_with(|character: char| character.is_ascii_digit()) { 0 } else { end }
 }
 
 /// The index of the brace that closes an expression whose opening brace is before `text`.
@@ -61,7 +61,8 @@ impl Variables {
 
     fn evaluate(&self, expression: &str, earlier: &[(String, String)], depth: usize) -> anyhow::Result<String> {
         let (name, modifier) = expression.split_at(name_length(expression));
-        let value = self.values.get(name).or_else(|| earlier.iter().rfind(|(key, _)| key == name).map(|(_, v)| v));
+        let value =
+            self.values.get(name).or_else(|| earlier.iter().rfind(|(key, _)| key == name).map(|(_, value)| value));
         let (operator, value) = match modifier.strip_prefix(':') {
             Some(operator) => (operator, value.filter(|value| !value.is_empty())),
             None => (modifier, value),
@@ -101,7 +102,8 @@ impl Variables {
             let name = line[..end].strip_prefix("export ").unwrap_or(&line[..end]).trim();
             let mut after = &rest[line.len()..];
             if !line.starts_with('#') {
-                let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c));
+                let is_name = !name.is_empty()
+                    && name.chars().all(|character| character.is_alphanumeric() || "_.-[]".contains(character));
                 ensure!(is_name, "{} is not NAME=VALUE", number());
                 let mut value = self.values.get(name).cloned();
                 if end < line.len() && is_raw {
@@ -121,7 +123,7 @@ impl Variables {
     /// Parses the value at the start of `text`, and returns the text after it.
     fn value<'t>(&self, text: &'t str, earlier: &[(String, String)]) -> anyhow::Result<(String, &'t str)> {
         let text = text.trim_start_matches([' ', '\t']);
-        let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
+        let Some(quote) = text.chars().next().filter(|character| matches!(character, '"' | '\'')) else {
             let line = text.lines().next().unwrap_or_default();
             let value = line.split(" #").next().unwrap_or_default().trim_end();
             return Ok((self.expand(value, earlier, 0)?, &text[line.len()..]));
