@@ -28,8 +28,8 @@ pub fn bases() -> Result<Vec<PathBuf>> {
 pub fn prepare(groups: &[PathBuf], instance: &str) -> Result<()> {
     for base in groups.iter().filter(|base| can_delegate(base)) {
         let leaf = base.join(LEAF);
-        let ours = base.join("skiff").join(instance);
-        for dir in [&leaf, &ours] {
+        let instance_dir = base.join("skiff").join(instance);
+        for dir in [&leaf, &instance_dir] {
             fs::create_dir_all(dir).with_context(|| format!("create the cgroup {}", dir.display()))?;
         }
         // Processes forked during a pass are moved in the next one.
@@ -51,10 +51,14 @@ pub fn thaw(groups: &[PathBuf], instance: &str) {
         let state = dir.join("freezer.state");
         if state.exists() {
             let _ = fs::write(state, "THAWED");
-            fs::read_dir(dir).into_iter().flatten().flatten().for_each(|entry| thaw_tree(&entry.path()));
+            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+                thaw_tree(&entry.path());
+            }
         }
     }
-    groups.iter().for_each(|base| thaw_tree(&base.join("skiff").join(instance)));
+    for base in groups {
+        thaw_tree(&base.join("skiff").join(instance));
+    }
 }
 
 /// Whether this is a non-root cgroup v2 with controllers to delegate.
@@ -66,24 +70,24 @@ fn can_delegate(base: &Path) -> bool {
 /// Moves all processes from one cgroup to another and returns their number.
 fn move_all(from: &Path, to: &Path) -> Result<usize> {
     let list = from.join("cgroup.procs");
-    let all = fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
-    for pid in all.lines() {
+    let available = fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
+    for pid in available.lines() {
         // The process may have exited.
         let _ = fs::write(to.join("cgroup.procs"), pid);
     }
-    Ok(all.lines().count())
+    Ok(available.lines().count())
 }
 
 /// Removes the `skiff/INSTANCE` tree under each base. After the last instance, a cgroup v2 base gets its processes back
 /// from the leaf.
 pub fn remove(groups: &[PathBuf], instance: &str) -> Result<()> {
     for base in groups {
-        let all = base.join("skiff");
-        let ours = all.join(instance);
-        if ours.is_dir() {
-            remove_tree(&ours).with_context(|| format!("remove the cgroup {}", ours.display()))?;
+        let skiff_dir = base.join("skiff");
+        let instance_dir = skiff_dir.join(instance);
+        if instance_dir.is_dir() {
+            remove_tree(&instance_dir).with_context(|| format!("remove the cgroup {}", instance_dir.display()))?;
             // This fails harmlessly if other instances remain.
-            if fs::remove_dir(&all).is_ok() {
+            if fs::remove_dir(&skiff_dir).is_ok() {
                 // This fails while another tree uses the controllers, and then the leaf is still needed.
                 let _ = restore_from_leaf(base);
             }
@@ -119,8 +123,8 @@ fn restore_from_leaf(base: &Path) -> Result<()> {
     }
 
     let control = base.join("cgroup.subtree_control");
-    let given = fs::read_to_string(&control)?;
-    let back: Vec<String> = given.split_whitespace().map(|controller| format!("-{controller}")).collect();
+    let enabled = fs::read_to_string(&control)?;
+    let back: Vec<String> = enabled.split_whitespace().map(|controller| format!("-{controller}")).collect();
     if !back.is_empty() {
         fs::write(&control, back.join(" "))?;
     }

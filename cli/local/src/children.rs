@@ -84,7 +84,7 @@ impl Children {
     pub fn reap(&mut self) -> Vec<String> {
         let mut names = Vec::new();
         loop {
-            let (pid, how) = match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
+            let (pid, outcome) = match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit code {code}")),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, format!("killed by {signal}")),
                 Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return names,
@@ -97,7 +97,7 @@ impl Children {
 
             if let Some((name, child)) = self.by_name.iter_mut().find(|(_, child)| child.pid == Some(pid)) {
                 child.pid = None;
-                child.ended = Some(how);
+                child.ended = Some(outcome);
                 names.push(name.clone());
             }
         }

@@ -234,7 +234,7 @@ fn infer_manifest(dir: &Path) -> Option<Manifest> {
     let count = |kind: char| (1..).take_while(|number| has_run(dir, &format!("{kind}{number}"))).count();
     let kubeconfig = fs::read_to_string(dir.join("kubeconfig")).unwrap_or_default();
     let port = kubeconfig.split_once("https://127.0.0.1:").and_then(|(_, rest)| {
-        let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+        let digits = rest.split(|character: char| !character.is_ascii_digit()).next()?;
         digits.parse().ok()
     });
     Some(Manifest { servers: count('s'), agents: count('a'), port: port.unwrap_or(0), ..Manifest::default() })

@@ -66,7 +66,7 @@ async fn proxy_connection(
     let _ = client.set_nodelay(true);
     let mut hello = Vec::new();
     let count = candidates.len();
-    for (n, (name, address)) in candidates.into_iter().enumerate() {
+    for (index, (name, address)) in candidates.into_iter().enumerate() {
         let Ok(mut server) = dial(&switch, (address, API_PORT).into()).await else { continue };
         let _ = server.set_nodelay(true);
 
@@ -77,7 +77,7 @@ async fn proxy_connection(
                 }
             }
         };
-        let is_last = n + 1 == count;
+        let is_last = index + 1 == count;
         tokio::pin!(server_left);
 
         let outcome = tokio::select! {

@@ -253,14 +253,14 @@ impl Host {
 
     /// Translates a PID in the instance to the root PID namespace.
     pub fn outer_pid(&self, inner: i32) -> Result<i32> {
-        let ours =
+        let pid_namespace =
             fs::read_link(format!("/proc/{}/ns/pid", self.record.pid)).context("find the instance's PID namespace")?;
         let pids = fs::read_dir("/proc")
             .context("list processes")?
             .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
         for pid in pids {
-            if fs::read_link(format!("/proc/{pid}/ns/pid")).ok().as_ref() != Some(&ours) {
+            if fs::read_link(format!("/proc/{pid}/ns/pid")).ok().as_ref() != Some(&pid_namespace) {
                 continue;
             }
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -329,9 +329,9 @@ impl Drop for Host {
 }
 
 fn check_instance(name: &str) -> Result<()> {
-    let fine =
+    let is_valid =
         (1..=10).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-    if !fine {
+    if !is_valid {
         bail!("{name:?} is not a valid local cluster name: use 1 to 10 lower-case letters and digits");
     }
     Ok(())
@@ -370,7 +370,7 @@ fn read_ready(ready: OwnedFd) -> Result<u16> {
     File::from(ready).read_to_string(&mut text).context("wait for the supervisor")?;
     match skiff_json::from_str(&text) {
         Ok(Ready::Yes { port }) => Ok(port),
-        Ok(Ready::No { why }) => bail!(why),
+        Ok(Ready::No { why: reason }) => bail!(reason),
         Err(_) => bail!("it exited before it was ready"),
     }
 }

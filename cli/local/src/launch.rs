@@ -77,9 +77,9 @@ pub fn launch(argv: &[String], log: &Path, binary_cache: &Path) -> Result<Launch
                 }
             }
             libc::setsid();
-            let mut none: libc::sigset_t = std::mem::zeroed();
-            libc::sigemptyset(&mut none);
-            libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
+            let mut empty_set: libc::sigset_t = std::mem::zeroed();
+            libc::sigemptyset(&mut empty_set);
+            libc::sigprocmask(libc::SIG_SETMASK, &empty_set, std::ptr::null_mut());
             libc::execve(program.as_ptr(), argv.as_ptr(), envp.as_ptr());
             libc::_exit(127);
         }

@@ -37,7 +37,8 @@ pub struct Record {
 impl Record {
     /// Whether the instance's directory is `dir`, after resolving symlinks.
     pub fn is_in(&self, dir: &Path) -> bool {
-        self.dir == dir || self.dir.canonicalize().is_ok_and(|own| dir.canonicalize().is_ok_and(|dir| dir == own))
+        self.dir == dir
+            || self.dir.canonicalize().is_ok_and(|own_dir| dir.canonicalize().is_ok_and(|dir| dir == own_dir))
     }
 
     pub fn is_alive(&self) -> bool {
@@ -77,8 +78,8 @@ fn stat(pid: i32) -> Option<Stat> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).copied();
     let threads: u64 = field(20)?.parse().ok()?;
-    let first_ended = ["Z", "X"].contains(&field(3)?);
-    if first_ended && threads <= 1 {
+    let has_leader_exited = ["Z", "X"].contains(&field(3)?);
+    if has_leader_exited && threads <= 1 {
         return None;
     }
     Some(Stat { flags: field(9)?.parse().ok()?, started: field(22)?.parse().ok()? })
@@ -142,7 +143,9 @@ pub fn clean_up(folder: &Path, record: &Record) -> Result<()> {
 
     if record.temporary {
         match Folder::find(&record.dir)? {
-            Some(cluster) => drop(cluster.remove()?),
+            Some(cluster) => {
+                cluster.remove()?;
+            }
             // Only tests run an instance that is not a cluster, and they use a scratch directory.
             None if !plan::is_cluster_name(&record.instance) => {
                 ignore_missing(skiff_runtime::remove_dir_all(&record.dir))

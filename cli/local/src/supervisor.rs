@@ -82,8 +82,8 @@ fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listener
     let spec: SupervisorSpec = skiff_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
 
     // /proc is still the parent's, so this yields the PID in the root namespace.
-    let own = std::fs::read_link("/proc/self").context("read /proc/self")?;
-    let pid = own.to_str().and_then(|name| name.parse().ok()).context("understand /proc/self")?;
+    let own_pid = std::fs::read_link("/proc/self").context("read /proc/self")?;
+    let pid = own_pid.to_str().and_then(|name| name.parse().ok()).context("understand /proc/self")?;
     isolate_mounts()?;
 
     let subnet: Cidr = spec.subnet.parse()?;
@@ -112,11 +112,12 @@ fn mount_storage_state(flags: MsFlags) -> Result<()> {
 
 /// Makes mounts private to this namespace and mounts a /proc for the new PID namespace.
 fn isolate_mounts() -> Result<()> {
-    let none: Option<&str> = None;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("make the mounts private")?;
+    let no_value: Option<&str> = None;
+    mount(no_value, "/", no_value, MsFlags::MS_REC | MsFlags::MS_PRIVATE, no_value)
+        .context("make the mounts private")?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount_storage_state(flags).context("mount /run/skiff-storage for the local cluster")?;
-    mount(Some("proc"), "/proc", Some("proc"), flags, none).context("mount /proc for the local cluster")
+    mount(Some("proc"), "/proc", Some("proc"), flags, no_value).context("mount /proc for the local cluster")
 }
 
 async fn bind_listeners(spec: &SupervisorSpec) -> Result<Listeners> {
@@ -308,9 +309,9 @@ impl Supervisor {
             nodes.filter(|(name, port)| plan::is_server(name) && port.cut.is_none() && self.children.is_running(name));
         let live: LiveServers = live.map(|(name, port)| (name.clone(), port.address)).collect();
         self.live.send_if_modified(|now| {
-            let changed = *now != live;
+            let has_changed = *now != live;
             *now = live;
-            changed
+            has_changed
         });
     }
 }

@@ -89,7 +89,7 @@ impl Switch {
         self.rt.set_master(link.index, self.bridge)?;
 
         let subnet = self.subnet;
-        let uplink = self.uplink.is_some();
+        let has_uplink = self.uplink.is_some();
         netns::inside_file(&namespace, || -> Result<()> {
             let mut rt = Rt::open()?;
             up(&mut rt, "lo")?;
@@ -109,7 +109,7 @@ impl Switch {
                 scope: libc::RT_SCOPE_UNIVERSE,
             })?;
 
-            if uplink {
+            if has_uplink {
                 let everywhere = Cidr::around(Ipv4Addr::UNSPECIFIED, 0);
                 let via = subnet.nth(plan::UPLINK_HOST);
                 rt.add_route(&Route { via, ..Route::direct(everywhere, inside.index, libc::RTPROT_STATIC) })?;
