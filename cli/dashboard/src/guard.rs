@@ -38,8 +38,8 @@ fn secret() -> String {
 }
 
 /// Compares digests, so that the time taken reveals nothing about the secret.
-fn is_same(given: &str, secret: &str) -> bool {
-    Sha256::digest(given) == Sha256::digest(secret)
+fn is_same(presented: &str, secret: &str) -> bool {
+    Sha256::digest(presented) == Sha256::digest(secret)
 }
 
 impl Guard {
@@ -106,8 +106,8 @@ pub async fn same_origin(request: Request, next: Next) -> Response {
 pub async fn require_session(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
     let bearer = header(request.headers(), "authorization").and_then(|value| value.strip_prefix("Bearer "));
     let protocols = header(request.headers(), "sec-websocket-protocol").unwrap_or_default();
-    let given = bearer.or_else(|| protocols.split(',').find_map(|name| name.trim().strip_prefix("session.")));
-    if given.is_some_and(|given| is_same(given, &guard.session)) {
+    let presented = bearer.or_else(|| protocols.split(',').find_map(|name| name.trim().strip_prefix("session.")));
+    if presented.is_some_and(|presented| is_same(presented, &guard.session)) {
         return next.run(request).await;
     }
     Failure::new(401, "no session: open the link that `skiff dashboard` printed").into_response()
@@ -117,12 +117,12 @@ pub async fn require_session(State(guard): State<Arc<Guard>>, request: Request, 
 pub async fn sign_in(
     State(guard): State<Arc<Guard>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
-    given: String,
+    presented: String,
 ) -> Result<String, Failure> {
     let mut tokens = guard.tokens.lock().await;
     let is_own = || browser::is_own_connection(peer, guard.port);
-    let shown = tokens.shown.take_if(|token| is_same(&given, token));
-    let token = shown.or_else(|| tokens.launch.take_if(|token| is_same(&given, token) && is_own()));
+    let shown = tokens.shown.take_if(|token| is_same(&presented, token));
+    let token = shown.or_else(|| tokens.launch.take_if(|token| is_same(&presented, token) && is_own()));
     token.ok_or_else(|| Failure::new(401, "this link was already used, or belongs to an earlier run"))?;
     guard.signed_in.send_replace(true);
     Ok(guard.session.clone())

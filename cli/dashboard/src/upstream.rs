@@ -114,7 +114,7 @@ impl Upstream {
         hosts.retain(|host| host != current.host());
 
         let outcome = std::sync::OnceLock::new();
-        let own = async {
+        let probe_current = async {
             let result = probe(&current).await;
             let _ = outcome.set(result.as_ref().map(|_| ()).map_err(|error| format!("{error:#}")));
             result.is_ok_and(|is_ready| is_ready).then(|| current.clone()).ok_or(())
@@ -123,7 +123,8 @@ impl Upstream {
             sleep(HEAD_START).await;
             probe(&api).await.is_ok_and(|is_ready| is_ready).then_some(api).ok_or(())
         });
-        let ready = select_ok(others.map(|other| other.boxed()).chain([own.boxed()])).await.map(|(api, _)| api);
+        let ready =
+            select_ok(others.map(|other| other.boxed()).chain([probe_current.boxed()])).await.map(|(api, _)| api);
 
         let host = ready.as_ref().unwrap_or(&current).host();
         let (problem, is_lost) = match (&ready, outcome.get()) {
