@@ -39,22 +39,22 @@ pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<
 
     // `--help` and syntax errors are left to the final parse. A required flag may still come from the file.
     let lenient = root.clone().mut_subcommands(|command| command.mut_args(|arg| arg.required(false)));
-    let given = match lenient.clone().try_get_matches_from(&arguments) {
+    let matches = match lenient.clone().try_get_matches_from(&arguments) {
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             lenient.ignore_errors(true).try_get_matches_from(&arguments).ok()
         }
-        given => given.ok(),
+        matches => matches.ok(),
     };
-    let Some((name, given)) = given.as_ref().and_then(ArgMatches::subcommand) else { return Ok(arguments) };
+    let Some((name, matches)) = matches.as_ref().and_then(ArgMatches::subcommand) else { return Ok(arguments) };
 
-    let named = given.get_one::<PathBuf>("config");
+    let named = matches.get_one::<PathBuf>("config");
     let path = named.map_or(Path::new(DEFAULT_PATH), PathBuf::as_path);
     let bytes = match std::fs::read(path) {
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => return Ok(arguments),
         read => read.with_context(|| format!("reading the configuration file {}", path.display()))?,
     };
 
-    let flags = flags(root, name, &bytes, given).with_context(|| path.display().to_string())?;
+    let flags = flags(root, name, &bytes, matches).with_context(|| path.display().to_string())?;
     arguments.extend(flags.into_iter().map(Into::into));
     Ok(arguments)
 }
@@ -124,8 +124,8 @@ pub fn texts(value: &Value) -> Vec<String> {
     }
 }
 
-/// Converts a file to flags of the command `name`, without those that `given` already has.
-pub fn flags(root: &Command, name: &str, file: &[u8], given: &ArgMatches) -> anyhow::Result<Vec<String>> {
+/// Converts a file to flags of the command `name`, without those that `matches` already has.
+pub fn flags(root: &Command, name: &str, file: &[u8], matches: &ArgMatches) -> anyhow::Result<Vec<String>> {
     let (text, keys) = parse(file)?;
     let mut flags = Vec::new();
     for (key, value) in &keys {
@@ -137,7 +137,7 @@ pub fn flags(root: &Command, name: &str, file: &[u8], given: &ArgMatches) -> any
             Some(line) => format!("line {line}: {key}"),
             None => key.clone(),
         })?;
-        if given.value_source(arg.get_id().as_str()).is_none_or(|source| source == ValueSource::DefaultValue) {
+        if matches.value_source(arg.get_id().as_str()).is_none_or(|source| source == ValueSource::DefaultValue) {
             flags.extend(values);
         }
     }
@@ -211,7 +211,7 @@ fn scalar(value: &Value) -> anyhow::Result<String> {
 
 /// Whether the file spells each number as it was parsed. YAML turns a name such as `1.10` or `007` into another text.
 fn has_exact_numbers(value: &Value, text: &str) -> bool {
-    let mut words = text.split(|c: char| c.is_whitespace() || ",:[]{}".contains(c));
+    let mut words = text.split(|character: char| character.is_whitespace() || ",:[]{}".contains(character));
     match value {
         Value::Number(number) => words.any(|word| word == number.to_string()),
         Value::Array(items) => items.iter().all(|item| has_exact_numbers(item, text)),

@@ -70,8 +70,8 @@ pub fn with_short_summaries(root: Command) -> Command {
             .after_help(format!("These are the common flags; --help lists all.\n\n{examples}"))
             .after_long_help(examples)
     };
-    let both = |parent: Command| parent.mut_subcommand("server", shorten).mut_subcommand("agent", shorten);
-    both(root).mut_subcommand("install", both)
+    let shorten_roles = |parent: Command| parent.mut_subcommand("server", shorten).mut_subcommand("agent", shorten);
+    shorten_roles(root).mut_subcommand("install", shorten_roles)
 }
 
 fn examples() -> impl Iterator<Item = &'static str> {
@@ -81,17 +81,17 @@ fn examples() -> impl Iterator<Item = &'static str> {
 /// Adds its examples to `command`, which is invoked as `path`, and to each of its subcommands.
 pub fn with_examples(command: Command, path: &str) -> Command {
     let is_own = |line: &&str| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
-    let own: Vec<_> = examples().filter(is_own).collect();
+    let own_examples: Vec<_> = examples().filter(is_own).collect();
     let command = command.mut_subcommands(|sub| {
         let path = format!("{path} {}", sub.get_name());
         with_examples(sub, &path)
     });
-    match own.is_empty() {
+    match own_examples.is_empty() {
         true => command,
         false if path == "skiff" => {
             command.after_help("Examples:\n  skiff up\n  skiff apply -f manifests/hello\n  skiff get pods")
         }
-        false => command.after_help(format!("Examples:\n  {}", own.join("\n  "))),
+        false => command.after_help(format!("Examples:\n  {}", own_examples.join("\n  "))),
     }
 }
 

@@ -59,7 +59,7 @@ pub fn redirect(arguments: &[OsString]) -> Option<String> {
 pub fn with_listing_flags(command: Command, path: &str) -> Command {
     let names: Vec<_> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
     let command = command.mut_subcommands(|sub| {
-        let other = [("ls", "list"), ("list", "ls")].into_iter().find(|(own, _)| *own == sub.get_name());
+        let other = [("ls", "list"), ("list", "ls")].into_iter().find(|(name, _)| *name == sub.get_name());
         let alias = other.map(|(_, other)| other).filter(|other| {
             !names.iter().any(|name| name == other) && !sub.get_all_aliases().any(|alias| alias == *other)
         });

@@ -3,20 +3,20 @@
 use anyhow::Context as _;
 use std::path::Path;
 
-/// Returns the name of a machine whose flag has the value `given`. Volumes and pods are bound to a node's name, so it
-/// never changes. A server without a node can be renamed with its flag.
-pub fn resolve(data_dir: &Path, given: Option<String>, runs_pods: bool) -> anyhow::Result<String> {
+/// Returns the name of a machine whose flag has the value `requested`. Volumes and pods are bound to a node's name, so
+/// it never changes. A server without a node can be renamed with its flag.
+pub fn resolve(data_dir: &Path, requested: Option<String>, runs_pods: bool) -> anyhow::Result<String> {
     if let Some(joined) = skiff_node::membership::identity::joined_name(data_dir).filter(|_| runs_pods) {
-        if let Some(given) = given.filter(|given| *given != joined) {
+        if let Some(requested) = requested.filter(|requested| *requested != joined) {
             tracing::warn!(
-                "the name {given} is ignored, because this machine has joined as {joined}; to rename it, run \
+                "the name {requested} is ignored, because this machine has joined as {joined}; to rename it, run \
                  `skiff uninstall` and join again"
             );
         }
         return Ok(joined);
     }
 
-    if let Some(name) = given.or_else(|| skiff_server::identity::recorded_name(data_dir).filter(|_| !runs_pods)) {
+    if let Some(name) = requested.or_else(|| skiff_server::identity::recorded_name(data_dir).filter(|_| !runs_pods)) {
         return Ok(name);
     }
 

@@ -192,7 +192,7 @@ impl ExpectedData {
                 .to_owned();
         }
 
-        let what = match missing {
+        let problem = match missing {
             Missing::Server => format!("this server's data is missing from {dir}/server"),
             Missing::ClusterKeys => format!("the cluster's key ca.key is missing from {dir}/server"),
             Missing::Store => format!("the store is missing from {dir}/server/store"),
@@ -210,7 +210,7 @@ impl ExpectedData {
                  if there are none, or `skiff start-empty cluster{flag}` to create an empty cluster"
             ),
         };
-        format!("{what}{former}; mount its disk or put it back. If it is lost, {if_lost}")
+        format!("{problem}{former}; mount its disk or put it back. If it is lost, {if_lost}")
     }
 
     /// Blocks until no data is missing.

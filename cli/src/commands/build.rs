@@ -140,7 +140,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
 
     args.docker.check()?;
     let options = args.options()?;
-    let quiet = args.quiet || ["quiet", "none"].contains(&args.progress.as_str());
+    let is_quiet = args.quiet || ["quiet", "none"].contains(&args.progress.as_str());
     let source = checked_source(&args.cluster)?;
     ensure!(
         args.push.as_deref() != Some("") || !args.tag.is_empty(),
@@ -151,17 +151,23 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
     args.registries.apply(builder.images())?;
 
-    let own = builder.clone();
+    let task_builder = builder.clone();
     let names = options.names.clone();
     // Run in a separate task, because copying blocks its thread and signals must still be handled.
     let mut build = tokio::spawn(async move {
         let pull = Mutex::new(None);
         let report = |event: BuildEvent<'_>| {
-            if !quiet {
+            if !is_quiet {
                 show(event, &mut pull.lock());
             }
         };
-        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }, source), &report).await
+        skiff_build::build(
+            &task_builder,
+            &options,
+            &ClusterImageSource(ProgressArgs { quiet: is_quiet }, source),
+            &report,
+        )
+        .await
     });
 
     let record = tokio::select! {
@@ -351,17 +357,19 @@ fn show(event: BuildEvent<'_>, pull: &mut Option<PullStep>) {
     let mut out = std::io::stderr();
     // The build continues if stderr is closed.
     let _ = match event {
-        BuildEvent::Step { stage, number, of, text } => {
+        BuildEvent::Step { stage, number, of: total, text } => {
             let text: String = sanitize(text).chars().take(SHOWN_MAX).collect();
             let stage = stage.map(|stage| format!("{stage} ")).unwrap_or_default();
-            writeln!(out, "[{stage}{number}/{of}] {text}")
+            writeln!(out, "[{stage}{number}/{total}] {text}")
         }
         BuildEvent::Pulling { image } => {
             *pull = Some(PullStep::start(ProgressArgs::default(), image));
             Ok(())
         }
         BuildEvent::PullProgress(progress) => {
-            pull.iter().for_each(|pull| pull.update(progress));
+            if let Some(pull) = pull {
+                pull.update(progress);
+            }
             Ok(())
         }
         BuildEvent::PullEnded => {

@@ -338,9 +338,9 @@ pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
 const NO_CONFIG: &str = "--config=/dev/null";
 
 fn self_argv(self_argv: &[&str]) -> anyhow::Result<Vec<String>> {
-    let own = skiff_daemon::process::binary().context("finding this binary")?;
-    let mut argv = vec![own.display().to_string()];
-    argv.extend(self_argv.iter().map(|w| (*w).to_owned()));
+    let binary = skiff_daemon::process::binary().context("finding this binary")?;
+    let mut argv = vec![binary.display().to_string()];
+    argv.extend(self_argv.iter().map(|word| (*word).to_owned()));
     Ok(argv)
 }
 
@@ -365,8 +365,8 @@ fn write_kubeconfig(host: &Host, dir: &Path) -> anyhow::Result<()> {
     let bundle = pair.certificate.clone();
     let ca = Ca::load(pair)?;
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
-    let own = ca.issue_for(&admin, &files.admin_key()?)?;
-    let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &own);
+    let admin_cert = ca.issue_for(&admin, &files.admin_key()?)?;
+    let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &admin_cert);
     write_private(&dir.join("kubeconfig"), &config)
 }
 
@@ -398,6 +398,6 @@ pub fn is_owned_by(object: &Value, uid: &str) -> bool {
 /// Whether an object's Ready condition is True, and its node is not silent.
 pub fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
-    conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
+    conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
         && skiff_types::suspicion::label(object).is_none()
 }

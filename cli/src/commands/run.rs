@@ -208,8 +208,8 @@ pub struct IngressArgs {
 
 impl IngressArgs {
     fn ports(&self) -> Ports {
-        let some = |port: u16| Some(port).filter(|port| *port != 0);
-        Ports { http: some(self.ingress_http_port), https: some(self.ingress_https_port) }
+        let non_zero = |port: u16| Some(port).filter(|port| *port != 0);
+        Ports { http: non_zero(self.ingress_http_port), https: non_zero(self.ingress_https_port) }
     }
 }
 
@@ -312,7 +312,7 @@ impl ServerArgs {
             balancer_pool: self
                 .load_balancer_pool
                 .iter()
-                .flat_map(|range| (0..POOL_MAX).map_while(|n| range.nth(n)))
+                .flat_map(|range| (0..POOL_MAX).map_while(|index| range.nth(index)))
                 .collect(),
             disabled: self.disable.join(",").parse()?,
             node_prefixes: [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6],

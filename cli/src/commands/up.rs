@@ -122,7 +122,7 @@ fn ports(args: &UpArgs, folder: &Folder, is_running: bool) -> anyhow::Result<Vec
     let mut listeners = Vec::new();
     for (index, PublishedPort { listen, .. }) in ports.iter().enumerate() {
         anyhow::ensure!(ports[..index].iter().all(|other| other.listen != *listen), "--publish has {listen} twice");
-        if !is_running || stored.iter().all(|own| own.listen.port() != listen.port()) {
+        if !is_running || stored.iter().all(|forward| forward.listen.port() != listen.port()) {
             let advice = || format!("cannot publish at {listen}; choose other ports with --publish, or --no-publish");
             listeners.push(std::net::TcpListener::bind(listen).with_context(advice)?);
         }
@@ -140,14 +140,14 @@ fn context_name(dir: &Path) -> String {
 /// Adds the context to `selected`, and to the files that had it before the cluster was stopped.
 fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> anyhow::Result<()> {
     let name = context_name(&folder.dir);
-    let own = folder.dir.join("kubeconfig");
+    let kubeconfig_path = folder.dir.join("kubeconfig");
     let is_selected = |file: &MergedKubeconfig| selected.as_ref().is_some_and(|selected| selected.path == file.path);
     if !folder.manifest.merged.iter().any(is_selected) {
         folder.manifest.merged.extend(selected.clone());
     }
 
     for file in &mut folder.manifest.merged {
-        match user_kubeconfig::add(file, &name, &own, is_selected(file)) {
+        match user_kubeconfig::add(file, &name, &kubeconfig_path, is_selected(file)) {
             Ok(()) => outln!("{} has the context {name}", file.path.display()),
             Err(error) if is_selected(file) => return Err(error.context("the cluster is running, but has no context")),
             Err(error) => eprintln!("the context {name} was not added: {error:#}"),
@@ -159,10 +159,10 @@ fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> an
 /// Builds the cluster spec from the flags. Unset flags default to the existing cluster's values.
 fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
     if let Some(wanted) = args.ip_family {
-        let has = wanted.load_or_store(&folder.dir)?;
+        let current = wanted.load_or_store(&folder.dir)?;
         let dir = folder.dir.display();
-        let name = format!("{has:?}").to_lowercase();
-        anyhow::ensure!(has == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
+        let name = format!("{current:?}").to_lowercase();
+        anyhow::ensure!(current == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
     }
 
     let Manifest { servers, agents, .. } = folder.manifest;
@@ -179,10 +179,10 @@ fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
 
 /// Checks the flags against a cluster that is running, and restarts the nodes that have exited.
 fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()> {
-    let has = overlay_in(host.dir());
+    let current = overlay_in(host.dir());
     anyhow::ensure!(
-        args.overlay.as_ref().is_none_or(|wanted| *wanted == has),
-        "the cluster is already running with --overlay {has}: to change it, {DOWN_FIRST}"
+        args.overlay.as_ref().is_none_or(|wanted| *wanted == current),
+        "the cluster is already running with --overlay {current}: to change it, {DOWN_FIRST}"
     );
     if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {
         eprintln!("the cluster is already running with other registry flags: to change them, {DOWN_FIRST}");

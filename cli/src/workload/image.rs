@@ -9,10 +9,10 @@ pub const NAME: &str = "skiff.local/demo:latest";
 
 /// Writes the image archive to `path`, using `scratch` as a working directory.
 pub fn write_archive(path: &Path, scratch: &Path) -> anyhow::Result<()> {
-    let own = skiff_daemon::process::binary().context("finding this binary")?;
+    let binary = skiff_daemon::process::binary().context("finding this binary")?;
     let store = ImageStore::open(scratch, &[])?;
     let config = ImageConfig { entrypoint: vec!["/skiff".into()], ..Default::default() };
-    ImageBuilder::from_host_binaries(&[(&own, "/skiff")])?
+    ImageBuilder::from_host_binaries(&[(&binary, "/skiff")])?
         // The C library needs this file for DNS lookups.
         .file("/etc/nsswitch.conf", "hosts: files dns\n", 0o644)
         .dir("/tmp", 0o1777)
@@ -34,7 +34,7 @@ pub async fn upload(api: &skiff_client::Api) -> anyhow::Result<()> {
     let written = tokio::task::spawn_blocking(move || write_archive(&at, &work)).await?;
     let uploaded = match written {
         Ok(()) => api.put_image(&archive).await.map(drop),
-        Err(e) => Err(e),
+        Err(error) => Err(error),
     };
 
     let _ = std::fs::remove_dir_all(&scratch);

@@ -105,9 +105,9 @@ fn note(interval: &Mutex<Interval>, result: Result<String, String>, begun_ms: u6
     let mut interval = interval.lock();
     interval.slowest_ms = interval.slowest_ms.max(took.as_millis() as u64);
     match result {
-        Ok(by) => {
+        Ok(responder) => {
             interval.ok += 1;
-            *interval.by.entry(by).or_default() += 1;
+            *interval.by.entry(responder).or_default() += 1;
         }
         Err(error) => {
             interval.failed.push(begun_ms);
@@ -117,7 +117,7 @@ fn note(interval: &Mutex<Interval>, result: Result<String, String>, begun_ms: u6
 }
 
 fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |duration| duration.as_millis() as u64)
 }
 
 fn print_interval(interval: &Mutex<Interval>) {

@@ -86,7 +86,7 @@ async fn respond(
         let found = tokio::net::lookup_host((lookup.as_str(), 80)).await;
         body["dns"] = match found {
             Ok(addresses) => json!(addresses.map(|a| a.ip().to_string()).collect::<Vec<_>>()),
-            Err(e) => json!({"error": e.to_string()}),
+            Err(error) => json!({"error": error.to_string()}),
         };
     }
     let response = Response::builder().header("content-type", "application/json").header("connection", "close");

@@ -55,8 +55,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     let mut passes = true;
-    for (direction, own, preposition) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")] {
-        let outcome = match &own.end.pod {
+    for (direction, endpoint, preposition) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")]
+    {
+        let outcome = match &endpoint.end.pod {
             None => "no pod network, no policy".to_owned(),
             Some(pod) => {
                 let policies = policies(&api, &pod.namespace).await?;
@@ -66,7 +67,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                 describe_verdict(&verdict, direction)
             }
         };
-        print_text(&format!("{preposition} {}: {outcome}\n", own.name))?;
+        print_text(&format!("{preposition} {}: {outcome}\n", endpoint.name))?;
     }
 
     print_text(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
@@ -84,8 +85,8 @@ fn describe_verdict(verdict: &Verdict, direction: Direction) -> String {
 
 /// Returns the reason if no policy can deny this connection.
 fn is_always_allowed(from: &PodOrAddress, to: &PodOrAddress) -> Option<&'static str> {
-    let same_node = !from.node.is_empty() && from.node == to.node;
-    match (from.is_host || to.is_host) && same_node {
+    let is_same_node = !from.node.is_empty() && from.node == to.node;
+    match (from.is_host || to.is_host) && is_same_node {
         true => Some("a node and its own pods always may"),
         false => (from.end.ip.is_some() && from.end.ip == to.end.ip).then_some("a pod always reaches itself"),
     }

@@ -39,8 +39,8 @@ pub async fn run(args: PushArgs) -> anyhow::Result<String> {
         skiff_runtime::data_format::check(&args.data_dir)?;
     }
 
-    let own = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
-    if let Some((store, image)) = own.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
+    let built_store = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
+    if let Some((store, image)) = built_store.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
         send(&store, &image.manifest, &args.to, &docker_config, args.progress).await?;
         return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
     }

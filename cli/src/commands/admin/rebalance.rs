@@ -123,9 +123,9 @@ async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
     let path = format!("/api/v1/namespaces/{namespace}/pods");
     let ready = async || {
         let pods = api.get(&path).await?;
-        let there = items(&pods)
+        let pods_on_node = items(&pods)
             .any(|pod| pod["metadata"]["name"] == name.as_str() && pod["spec"]["nodeName"] == step.from.as_str());
-        anyhow::Ok((there, items(&pods).filter(|pod| is_owned_by(pod, &step.owner) && is_ready(pod)).count()))
+        anyhow::Ok((pods_on_node, items(&pods).filter(|pod| is_owned_by(pod, &step.owner) && is_ready(pod)).count()))
     };
     let (_, before) = ready().await?;
 

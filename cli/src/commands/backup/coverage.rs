@@ -5,13 +5,17 @@ use skiff_backup::{Backup, Schedule};
 use std::path::Path;
 
 pub(super) fn print(gaps: impl IntoIterator<Item = String>) {
-    gaps.into_iter().for_each(|gap| eprintln!("not covered: {gap}"));
+    for gap in gaps {
+        eprintln!("not covered: {gap}");
+    }
 }
 
 /// For `skiff install`.
 pub fn print_schedule(schedule: &Schedule, server: &str) {
     let gaps = schedule.scope(skiff_backup::is_on_file_server(&schedule.dir)).gaps(server);
-    gaps.iter().for_each(|gap| eprintln!("not covered by this server's backups: {gap}"));
+    for gap in &gaps {
+        eprintln!("not covered by this server's backups: {gap}");
+    }
 }
 
 /// The machine that keeps a file, or `None` for a bucket or a file server.

@@ -43,8 +43,9 @@ fn should_unpack(has_copy: bool, is_named: bool, has_data: bool) -> bool {
 
 /// Unpacks the folders of `node` that have no data here. If there are `names`, it unpacks those, whatever they have.
 pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[String]) -> anyhow::Result<Staged<'b>> {
-    let own: Vec<_> = of(data.backup).filter(|(folder, _)| folder.node == node).collect();
-    let known: Vec<_> = own.iter().filter(|(_, copy)| copy.is_included()).map(|(folder, _)| *folder).collect();
+    let local_folders: Vec<_> = of(data.backup).filter(|(folder, _)| folder.node == node).collect();
+    let known: Vec<_> =
+        local_folders.iter().filter(|(_, copy)| copy.is_included()).map(|(folder, _)| *folder).collect();
     for name in names.iter().filter(|name| is_name(name)) {
         ensure!(
             known.iter().any(|folder| folder.has_name(name)),
@@ -57,7 +58,7 @@ pub async fn stage<'b>(data: &Data<'b>, data_dir: &Path, node: &str, names: &[St
 
     let local = LocalFolders::new(&data_dir.join("agent/volumes"));
     let mut staged = Staged { local, copies: Vec::new(), skipped: Vec::new(), failures: Vec::new() };
-    for (folder, copy) in own {
+    for (folder, copy) in local_folders {
         let is_named = names.iter().any(|name| folder.has_name(name));
         if !names.is_empty() && !is_named {
             continue;

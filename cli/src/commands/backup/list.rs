@@ -93,7 +93,9 @@ pub struct BackupHealth {
 /// `None` if the server's release has no backups, or the user may not see them.
 pub async fn health(api: &Api) -> anyhow::Result<Option<BackupHealth>> {
     let status: ClusterStatus = match api.get(STATUS).await {
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|e| matches!(e.code, 403 | 404)) => return Ok(None),
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api_error| matches!(api_error.code, 403 | 404)) => {
+            return Ok(None);
+        }
         status => skiff_json::from_value(status?)?,
     };
     Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem(), volumes: status.volume_lines() }))

@@ -120,10 +120,16 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in restored.iter().copied().chain(own_folders).filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
         eprintln!("warning: the copy of {volume} is not consistent; check its data, or restore an older backup");
     }
-    aside.iter().for_each(|aside| outln!("moved the existing data to {}", aside.display()));
+    for dir in &aside {
+        outln!("moved the existing data to {}", dir.display());
+    }
     if args.volumes_only {
-        restored.iter().for_each(|volume| outln!("restored the volume of {volume}"));
-        folder_lines.iter().for_each(|line| outln!("{line}"));
+        for volume in &restored {
+            outln!("restored the volume of {volume}");
+        }
+        for line in &folder_lines {
+            outln!("{line}");
+        }
         outln!("pods that already use these volumes keep the old data until you delete them");
         return staged.check_complete();
     }
@@ -132,7 +138,9 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in &backup.summary.volumes {
         outln!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
     }
-    folder_lines.iter().for_each(|line| outln!("{line}"));
+    for line in &folder_lines {
+        outln!("{line}");
+    }
     for folder in backup.summary.folders.iter().filter(|folder| folder.node != *node) {
         outln!("folder {folder}: {}", volume_state(folder, false, false));
     }
@@ -227,15 +235,16 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
     let certificates =
         |path: PathBuf| std::fs::read_to_string(path).map(|pem| skiff_identity::split_certificates(&pem));
     let trusted = certificates(dir.join("ca.crt"))?;
-    let is_foreign =
-        certificates(data_dir.join("agent/ca.crt")).is_ok_and(|own| !own.iter().any(|ca| trusted.contains(ca)));
+    let is_foreign = certificates(data_dir.join("agent/ca.crt"))
+        .is_ok_and(|agent_cas| !agent_cas.iter().any(|ca| trusted.contains(ca)));
     let identity = set_aside::node_identity().filter(|_| is_foreign);
     Ok(identity.chain([(Some(dir), "server".into())]).collect())
 }
 
 fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     let data_dir = data_dir.display().to_string();
-    let stored = backup.manifest.flags.iter().flat_map(|(flag, values)| values.iter().map(move |v| (&**flag, &**v)));
+    let stored =
+        backup.manifest.flags.iter().flat_map(|(flag, values)| values.iter().map(move |value| (&**flag, &**value)));
     let flags = stored.chain([("data-dir", &*data_dir)]).chain(name.map(|name| ("name", name)));
     let quote = |(flag, value): (&str, &str)| format!(" --{flag} '{}'", value.replace('\'', r"'\''"));
     let flags: String = flags.filter(|flag| !DEFAULTS.contains(flag)).map(quote).collect();

@@ -13,24 +13,29 @@ pub struct Selection<'a> {
 }
 
 impl Selection<'_> {
-    pub fn volumes<'v>(&self, all: &'v [Volume], exists: impl Fn(&Volume) -> bool) -> anyhow::Result<Vec<&'v Volume>> {
+    pub fn volumes<'v>(
+        &self,
+        volumes: &'v [Volume],
+        exists: impl Fn(&Volume) -> bool,
+    ) -> anyhow::Result<Vec<&'v Volume>> {
         let node = self.node;
-        let mut own: Vec<_> = all.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
+        let mut local_volumes: Vec<_> =
+            volumes.iter().filter(|volume| volume.node == node && volume.is_included()).collect();
 
         for name in self.names.iter().filter(|name| !folders::is_name(name)) {
             ensure!(
-                !all.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
+                !volumes.iter().any(|volume| volume.is_replicated() && has_name(volume, name)),
                 "{name} is a replicated volume; restore it on the running cluster with --volume NAMESPACE/CLAIM alone"
             );
             ensure!(
-                own.iter().any(|volume| has_name(volume, name)),
+                local_volumes.iter().any(|volume| has_name(volume, name)),
                 "the backup has no copy of the volume {name} of node {node}; try an older one from `skiff backup list`"
             );
         }
 
-        own.retain(|volume| self.names.is_empty() || self.names.iter().any(|name| has_name(volume, name)));
-        own.retain(|volume| self.replaces || !exists(volume));
-        Ok(own)
+        local_volumes.retain(|volume| self.names.is_empty() || self.names.iter().any(|name| has_name(volume, name)));
+        local_volumes.retain(|volume| self.replaces || !exists(volume));
+        Ok(local_volumes)
     }
 }
 

@@ -92,7 +92,8 @@ impl<T: FlagTable> clap::Args for DockerFlags<T> {
 /// Parses a size such as `512m`, `1.5g` or `2GiB` into bytes. All units are powers of 1024.
 pub fn bytes(text: &str) -> anyhow::Result<u64> {
     let lower = text.to_ascii_lowercase();
-    let (digits, unit) = lower.split_at(lower.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(lower.len()));
+    let (digits, unit) = lower
+        .split_at(lower.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(lower.len()));
     let is_unit = |prefix: &&str| unit.trim().strip_prefix(prefix).is_some_and(|rest| ["", "b", "ib"].contains(&rest));
     let power = ["", "k", "m", "g", "t", "p"].iter().position(is_unit);
     let size = digits.parse::<f64>().ok().zip(power).map(|(number, power)| number * (1u64 << (10 * power)) as f64);

@@ -33,13 +33,14 @@ impl AttachArgs {
         let names: Vec<_> = workloads.iter().map(service).collect();
         let first_exit = async {
             loop {
-                let all = containers::list(objects, &[]).await?;
+                let containers = containers::list(objects, &[]).await?;
                 let is_current = |pod: &Value| names.contains(&service(pod)) && !meta::is_being_deleted(pod);
-                let mut watched =
-                    all.iter().filter(|found| is_current(&found.pod)).filter(|found| match &self.exit_code_from {
-                        Some(name) => dns_label(name) == found.service,
-                        None => !steps.contains(&(found.service.clone(), Condition::Completed)),
-                    });
+                let mut watched = containers.iter().filter(|found| is_current(&found.pod)).filter(|found| match &self
+                    .exit_code_from
+                {
+                    Some(name) => dns_label(name) == found.service,
+                    None => !steps.contains(&(found.service.clone(), Condition::Completed)),
+                });
 
                 let exit_code = watched.find_map(|found| found.status()["state"]["terminated"]["exitCode"].as_i64());
                 if let Some(code) = exit_code {

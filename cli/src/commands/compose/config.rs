@@ -35,7 +35,9 @@ pub struct ConfigArgs {
 
 pub fn config(project: &ProjectArgs, args: &ConfigArgs) -> anyhow::Result<()> {
     let conversion = project.convert(&ConvertArgs::of(args.names.clone()))?;
-    conversion.variable_warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in &conversion.variable_warnings {
+        eprintln!("warning: {warning}");
+    }
     let mut file = project.load()?.to_file();
     if let Some(services) = file["services"].as_object_mut().filter(|_| !args.profiles) {
         services.retain(|name, _| conversion.images.iter().any(|image| image.service == dns_label(name)));
@@ -68,7 +70,9 @@ pub fn convert(project: &ProjectArgs, args: &ConvertArgs) -> anyhow::Result<()> 
     let settings = Settings { prints_manifests: true, ..project.settings(&loaded, args) };
     let conversion = skiff_compose::convert(&loaded, &settings)?;
 
-    conversion.warnings.iter().chain(&conversion.missing).for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in conversion.warnings.iter().chain(&conversion.missing) {
+        eprintln!("warning: {warning}");
+    }
     for image in conversion.images.iter().filter(|image| image.build.is_some()) {
         eprintln!("warning: {} needs the image {}; `skiff compose up` builds it", image.service, image.name);
     }

@@ -78,14 +78,15 @@ pub async fn list(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<
 
 /// The running containers of a service, newest first, or only the one with this index from 1.
 pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Container>> {
-    let mut all = list(objects, &[service.to_owned()]).await?;
-    all.retain(|container| container.is_running() && !meta::is_being_deleted(&container.pod));
-    all.sort_by_key(|container| std::cmp::Reverse(meta::creation_timestamp(&container.pod)));
-    anyhow::ensure!(!all.is_empty(), "the service {service} is not running; see `skiff compose ps`");
+    let mut containers = list(objects, &[service.to_owned()]).await?;
+    containers.retain(|container| container.is_running() && !meta::is_being_deleted(&container.pod));
+    containers.sort_by_key(|container| std::cmp::Reverse(meta::creation_timestamp(&container.pod)));
+    anyhow::ensure!(!containers.is_empty(), "the service {service} is not running; see `skiff compose ps`");
 
-    let Some(index) = index else { return Ok(all) };
-    let found =
-        all.get(index.wrapping_sub(1)).with_context(|| format!("--index of {service} is from 1 to {}", all.len()))?;
+    let Some(index) = index else { return Ok(containers) };
+    let found = containers
+        .get(index.wrapping_sub(1))
+        .with_context(|| format!("--index of {service} is from 1 to {}", containers.len()))?;
     Ok(vec![found.clone()])
 }
 
@@ -116,10 +117,10 @@ impl Container {
     pub fn state(&self) -> State {
         let state = &self.status()["state"];
         let conditions = meta::list_at(&self.pod, &["status", "conditions"]);
-        let has =
+        let has_condition =
             |name: &str, value: &str| conditions.iter().any(|found| found["type"] == name && found["status"] == value);
-        let is_lost =
-            has(skiff_types::suspicion::SUSPECTED, "True") || (has("ContainersReady", "True") && !has("Ready", "True"));
+        let is_lost = has_condition(skiff_types::suspicion::SUSPECTED, "True")
+            || (has_condition("ContainersReady", "True") && !has_condition("Ready", "True"));
 
         match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
             _ if meta::is_being_deleted(&self.pod) => State::Terminating,

@@ -25,14 +25,14 @@ pub struct DownArgs {
 /// `declared` has the PVCs of the file's own named volumes, if the file is readable.
 pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>>) -> anyhow::Result<()> {
     let StopArgs { services, timeout, waiting } = args.stop;
-    let (all, mut parts, mut claims) =
+    let (live_workloads, mut parts, mut claims) =
         tokio::try_join!(objects.list(&WORKLOADS), objects.list(&PARTS), objects.list(&[CLAIM]))?;
-    if all.is_empty() && parts.is_empty() && claims.is_empty() {
+    if live_workloads.is_empty() && parts.is_empty() && claims.is_empty() {
         eprintln!("the project {} has nothing in the namespace {}", objects.project, objects.api.namespace);
         return Ok(());
     }
 
-    let workloads = lifecycle::select(&all, &services);
+    let workloads = lifecycle::select(&live_workloads, &services);
     let mounts = |workload: &Value, claim: &Value| claims_of(template(workload)).any(|name| name == meta::name(claim));
     if !services.is_empty() {
         parts.retain(|part| workloads.iter().any(|workload| service(workload) == service(part)));
@@ -40,7 +40,7 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
     }
 
     // For a project of an earlier release, only the workloads show where its data is.
-    let mut stored = StoredRecord::load(objects, &all).await?;
+    let mut stored = StoredRecord::load(objects, &live_workloads).await?;
     stored.save(objects).await?;
 
     // The NetworkPolicies protect the pods until they are gone.

@@ -90,16 +90,16 @@ fn needs_copy(pod: &Value, target: &str, claim: &str, workloads: &[Value]) -> bo
 pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut Conversion) -> anyhow::Result<()> {
     let Conversion { services, images, record, .. } = conversion;
 
-    for own in services {
-        let Some(live) = earlier_workload(survey, own) else { continue };
-        let Some((workload, parts)) = own.objects.split_last_mut() else { continue };
+    for converted in services {
+        let Some(live) = earlier_workload(survey, converted) else { continue };
+        let Some((workload, parts)) = converted.objects.split_last_mut() else { continue };
         let paths = Vec::from_iter(mount_points(template(workload), true)).join(", ");
         if paths.is_empty() || kind(workload) != kind(live) || kind(live) == "Job" {
             continue;
         }
 
         let has_new_copy = parts.iter().any(|part| survey.find(part).is_some_and(|old| has_new_content(part, old)));
-        let built = images.iter().find(|image| image.service == own.name && image.build.is_some());
+        let built = images.iter().find(|image| image.service == converted.name && image.build.is_some());
         let built_id = built.and_then(|image| record.images.get(&image.name)?["Id"].as_str());
         let has_new_image = built_id.is_some_and(|id| !runs_image(template(live), id));
 
@@ -109,7 +109,7 @@ pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut 
         }
         let stored = objects.apply(&trial, true).await?;
         if has_new_copy || has_new_image || !is_same_service(template(live), template(&stored)) {
-            eprintln!("warning: the files in {paths} end with the present pods of {}", own.name);
+            eprintln!("warning: the files in {paths} end with the present pods of {}", converted.name);
             continue;
         }
 
@@ -117,15 +117,16 @@ pub async fn keep_replicas(objects: &Objects, survey: &Survey, conversion: &mut 
             "warning: {} keeps the pods of an earlier release, because they have files in {paths}. A change of its \
              image, command, variables, resources, privileges, networks or mounts discards those files, and any other \
              change waits for --force-recreate",
-            own.name
+            converted.name
         );
         workload["spec"]["template"] = template(live).clone();
-        own.image_volumes.clear();
+        converted.image_volumes.clear();
 
-        let is_missing = |copy: &&Value| !own.objects.iter().any(|object| survey.find(object) == Some(copy));
+        let is_missing = |copy: &&Value| !converted.objects.iter().any(|object| survey.find(object) == Some(copy));
         let copies = survey.live.iter().filter(|copy| matches!(kind(copy), "ConfigMap" | "Secret"));
-        let copies: Vec<_> = copies.filter(|copy| service(copy) == own.name).filter(is_missing).cloned().collect();
-        own.objects.splice(..0, copies);
+        let copies: Vec<_> =
+            copies.filter(|copy| service(copy) == converted.name).filter(is_missing).cloned().collect();
+        converted.objects.splice(..0, copies);
     }
     Ok(())
 }
@@ -136,23 +137,23 @@ pub async fn ensure_no_files_are_lost(
     survey: &Survey,
     conversion: &Conversion,
 ) -> anyhow::Result<()> {
-    for own in &conversion.services {
-        let Some(live) = earlier_workload(survey, own) else { continue };
-        if own.objects.last().is_some_and(|workload| workload["spec"]["replicas"] == 0) {
-            images::ensure_volumes_are_mounted(objects, std::slice::from_ref(&own.name)).await?;
+    for converted in &conversion.services {
+        let Some(live) = earlier_workload(survey, converted) else { continue };
+        if converted.objects.last().is_some_and(|workload| workload["spec"]["replicas"] == 0) {
+            images::ensure_volumes_are_mounted(objects, std::slice::from_ref(&converted.name)).await?;
         }
 
         let before = mount_points(template(live), false);
         let was_mounted = |target: &&String| before.iter().any(|point| Path::new(target).starts_with(point));
 
-        for target in own.mounted_image_volumes.iter().filter(|target| !was_mounted(target)) {
-            let running = containers::list(objects, std::slice::from_ref(&own.name)).await?;
+        for target in converted.mounted_image_volumes.iter().filter(|target| !was_mounted(target)) {
+            let running = containers::list(objects, std::slice::from_ref(&converted.name)).await?;
             for container in running.iter().filter(|container| container.is_running()) {
                 ensure!(
                     succeeds(objects, container, &["sh", "-c", IS_EMPTY, target]).await?,
                     "{} has files in {target} of its container, which the new mount would discard; run `skiff compose up` \
                      once without that mount, which moves them to a volume, or pass --force-recreate\nno service was changed",
-                    own.name
+                    converted.name
                 );
             }
         }

@@ -47,8 +47,8 @@ pub async fn with_volume(
     copy: impl AsyncFn(&Container) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let spec = &template(workload)["spec"];
-    let own = &spec["containers"][0];
-    for image in [meta::str_at(own, &["image"]), FALLBACK_IMAGE] {
+    let main_container = &spec["containers"][0];
+    for image in [meta::str_at(main_container, &["image"]), FALLBACK_IMAGE] {
         let mut pod = helper::pod(objects, image, &IDLE);
         pod["spec"]["nodeSelector"] = spec["nodeSelector"].clone();
         let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
@@ -60,7 +60,7 @@ pub async fn with_volume(
         as_root["spec"]["containers"][0]["securityContext"] = json!({"runAsUser": 0});
         if if_permitted(objects.create_pod(&as_root, true).await)?.is_some() {
             pod = as_root;
-        } else if let Some(user) = own["securityContext"].get("runAsUser") {
+        } else if let Some(user) = main_container["securityContext"].get("runAsUser") {
             pod["spec"]["containers"][0]["securityContext"]["runAsUser"] = user.clone();
         }
 

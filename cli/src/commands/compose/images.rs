@@ -94,7 +94,9 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
     }
 
     ensure!(failures.is_empty() || args.ignore_pull_failures, "{}", failures.join("\n"));
-    failures.iter().for_each(|failure| eprintln!("warning: {failure}"));
+    for failure in &failures {
+        eprintln!("warning: {failure}");
+    }
     Ok(())
 }
 
@@ -216,7 +218,9 @@ impl ImageArgs {
         let mut failures = Vec::new();
         while let Some(result) = results.next().await {
             match result {
-                Ok((name, Some(found))) => drop(record.images.insert(name, found)),
+                Ok((name, Some(found))) => {
+                    record.images.insert(name, found);
+                }
                 Ok((name, None)) => eprintln!(
                     "warning: a node of an earlier release cannot report the VOLUME and HEALTHCHECK of {name}; run \
                      `skiff upgrade`, or name them in the file"

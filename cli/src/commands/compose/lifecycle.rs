@@ -72,12 +72,12 @@ pub fn select(workloads: &[Value], services: &[String]) -> Vec<Value> {
 }
 
 /// The live workloads, without those of `run`.
-async fn deployed(objects: &Objects) -> anyhow::Result<Vec<Value>> {
+async fn list_deployed(objects: &Objects) -> anyhow::Result<Vec<Value>> {
     Ok(objects.list(&WORKLOADS).await?.into_iter().filter(|workload| !is_one_off(workload)).collect())
 }
 
 pub async fn stop(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
-    let workloads = select(&deployed(objects).await?, &args.services);
+    let workloads = select(&list_deployed(objects).await?, &args.services);
     let pods = objects.list(&["Pod"]).await?;
     for workload in workloads.iter().filter(|workload| !is_finished(workload)) {
         previous_nodes::record(objects, workload, &pods).await?;
@@ -93,7 +93,7 @@ pub fn restarts_with(workload: &Value) -> impl Iterator<Item = &str> {
 
 pub async fn restart(objects: &Objects, args: &StopArgs) -> anyhow::Result<()> {
     let mut names: Vec<_> = args.services.iter().map(|name| dns_label(name)).collect();
-    for stage in in_stages(&deployed(objects).await?) {
+    for stage in in_stages(&list_deployed(objects).await?) {
         for workload in &stage {
             if args.services.is_empty() || restarts_with(workload).any(|other| names.iter().any(|name| name == other)) {
                 names.extend(containers::of_pod(template(workload)).map(|container| container.service));
@@ -135,15 +135,15 @@ pub async fn restart_containers(
 }
 
 pub async fn start(objects: &Objects, args: &StartArgs) -> anyhow::Result<()> {
-    let all = deployed(objects).await?;
-    let mut workloads = select(&all, &args.services);
+    let live_workloads = list_deployed(objects).await?;
+    let mut workloads = select(&live_workloads, &args.services);
     ensure!(
         !workloads.is_empty(),
         "there is no such service to start in the project {}; run `skiff compose up`",
         objects.project
     );
 
-    for other in in_stages(&all).into_iter().flatten().rev() {
+    for other in in_stages(&live_workloads).into_iter().flatten().rev() {
         if !workloads.contains(&other)
             && workloads.iter().flat_map(dependencies).any(|(name, _)| name == service(&other))
         {

@@ -150,7 +150,9 @@ impl Objects {
     pub async fn items(&self, kind: &str, path: &str) -> anyhow::Result<Vec<Value>> {
         let mut list = self.call("GET", path, "", None).await?;
         let mut items = list["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
-        items.iter_mut().for_each(|item| item["kind"] = kind.into());
+        for item in &mut items {
+            item["kind"] = kind.into();
+        }
         Ok(items)
     }
 

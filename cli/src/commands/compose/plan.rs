@@ -272,15 +272,15 @@ fn advice(cluster: &WhatIf, key: &Key, pod: &Value, nodes: &[NodeEvaluation]) ->
     };
     let homes: Vec<(&str, String)> = claims_of(pod).filter_map(home).collect();
     let needed = pod["spec"]["nodeSelector"][HOSTNAME].as_str().or(homes.first().map(|(_, node)| node.as_str()));
-    let has = |obstacle| nodes.iter().any(|node| node.obstacle == Some(obstacle));
+    let has_obstacle = |obstacle| nodes.iter().any(|node| node.obstacle == Some(obstacle));
 
     match needed.zip(homes.iter().find(|(_, node)| Some(node.as_str()) != needed)) {
         Some((needed, (claim, node))) => format!(
             "it has to run on {needed}, but its volume {claim} is on {node}: run `skiff volume move {}/{claim} --to {needed}`",
             key.namespace
         ),
-        None if has(Obstacle::Resources) => "lower its reservations or replicas, or add a node".into(),
-        None if has(Obstacle::Cordoned) => format!("run `kubectl uncordon {}`", needed.unwrap_or("NODE")),
+        None if has_obstacle(Obstacle::Resources) => "lower its reservations or replicas, or add a node".into(),
+        None if has_obstacle(Obstacle::Cordoned) => format!("run `kubectl uncordon {}`", needed.unwrap_or("NODE")),
         None => "check its placement and ports, and the nodes with `skiff get nodes`".into(),
     }
 }

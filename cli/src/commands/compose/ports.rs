@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// A protocol and an address. The unspecified address stands for those of every node.
 type Port = (String, SocketAddr);
 
-fn published(object: &Value) -> Vec<Port> {
+fn published_ports(object: &Value) -> Vec<Port> {
     let port = |entry: &Value, ip: IpAddr, field: &str| {
         Some((entry["protocol"].as_str()?.to_owned(), SocketAddr::new(ip, entry[field].as_u64()?.try_into().ok()?)))
     };
@@ -44,23 +44,23 @@ fn published(object: &Value) -> Vec<Port> {
         .collect()
 }
 
-fn overlaps(a: &Port, b: &Port) -> bool {
-    let is_any = a.1.ip().is_unspecified() || b.1.ip().is_unspecified();
-    a.0 == b.0 && a.1.port() == b.1.port() && (is_any || a.1.ip() == b.1.ip())
+fn overlaps(left: &Port, right: &Port) -> bool {
+    let is_any = left.1.ip().is_unspecified() || right.1.ip().is_unspecified();
+    left.0 == right.0 && left.1.port() == right.1.port() && (is_any || left.1.ip() == right.1.ip())
 }
 
 /// Describes each newly published port that is in use.
 pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversion) -> anyhow::Result<Vec<String>> {
-    let own: Vec<_> = survey.live.iter().flat_map(published).collect();
-    let all: Vec<_> = conversion
+    let live_ports: Vec<_> = survey.live.iter().flat_map(published_ports).collect();
+    let wanted_ports: Vec<_> = conversion
         .objects()
-        .flat_map(|object| published(object).into_iter().map(move |port| (service(object), port)))
+        .flat_map(|object| published_ports(object).into_iter().map(move |port| (service(object), port)))
         .collect();
-    let mut new: Vec<_> = all.iter().filter(|(_, port)| !own.contains(port)).collect();
+    let mut new: Vec<_> = wanted_ports.iter().filter(|(_, port)| !live_ports.contains(port)).collect();
 
     let mut problems = Vec::new();
-    for (name, port) in &all {
-        if let Some((other, _)) = all.iter().find(|(other, taken)| other < name && overlaps(port, taken)) {
+    for (name, port) in &wanted_ports {
+        if let Some((other, _)) = wanted_ports.iter().find(|(other, taken)| other < name && overlaps(port, taken)) {
             problems.push(format!("{other} and {name} both publish port {}; change one of them", port.1.port()));
         }
     }
@@ -69,7 +69,7 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
     }
 
     for other in objects.in_cluster("Service", "").await?.iter().filter(|other| !objects.owns(other)) {
-        for taken in published(other) {
+        for taken in published_ports(other) {
             for (name, port) in new.extract_if(.., |(_, port)| overlaps(port, &taken)) {
                 // The second of two load balancers gets node ports instead.
                 if !port.1.ip().is_unspecified() || !taken.1.ip().is_unspecified() {
@@ -87,8 +87,9 @@ pub async fn conflicts(objects: &Objects, survey: &Survey, conversion: &Conversi
         let held =
             held.inspect_err(|error| eprintln!("warning: cannot check the ports of the node {node_name}: {error:#}"));
 
-        let is_served =
-            |ip: IpAddr| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST || addresses(node).any(|own| own == ip);
+        let is_served = |ip: IpAddr| {
+            ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST || addresses(node).any(|address| address == ip)
+        };
         for (name, port) in new.iter().filter(|(_, port)| port.1.ip().is_loopback() || is_served(port.1.ip())) {
             if held.iter().flatten().any(|taken| taken == port || (overlaps(port, taken) && is_served(taken.1.ip()))) {
                 let number = u64::from(port.1.port());

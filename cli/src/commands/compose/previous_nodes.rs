@@ -8,8 +8,8 @@ use skiff_types::meta;
 use std::collections::BTreeSet;
 
 async fn annotate(objects: &Objects, name: &str, nodes: Option<String>) -> anyhow::Result<()> {
-    let own = json!({"kind": "Service", "metadata": {"name": name}});
-    match objects.merge(&own, &json!({"metadata": {"annotations": {PREVIOUS_NODES: nodes}}})).await {
+    let service_stub = json!({"kind": "Service", "metadata": {"name": name}});
+    match objects.merge(&service_stub, &json!({"metadata": {"annotations": {PREVIOUS_NODES: nodes}}})).await {
         // Without the Service, nodes keep no files.
         Err(error) if is_missing(&error) => Ok(()),
         result => result.map(drop),
@@ -18,9 +18,9 @@ async fn annotate(objects: &Objects, name: &str, nodes: Option<String>) -> anyho
 
 /// Call it before the workload's pods are removed.
 pub async fn record(objects: &Objects, workload: &Value, pods: &[Value]) -> anyhow::Result<()> {
-    let own = pods.iter().filter(|pod| service(pod) == service(workload) && !meta::is_being_deleted(pod));
+    let service_pods = pods.iter().filter(|pod| service(pod) == service(workload) && !meta::is_being_deleted(pod));
     // A node shutdown leaves failed pods behind, whose successors may run elsewhere.
-    let current = own.filter(|pod| pod["status"]["reason"].is_null());
+    let current = service_pods.filter(|pod| pod["status"]["reason"].is_null());
     let nodes: BTreeSet<_> = current.filter_map(|pod| pod["spec"]["nodeName"].as_str()).collect();
     if nodes.is_empty() {
         return Ok(());

@@ -86,13 +86,13 @@ fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<Str
     let balancers = published["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
     let balancers: Vec<_> = balancers.filter_map(|balancer| balancer["ip"].as_str()).collect();
     let preferred = [virtual_ip, Some(host)].into_iter().flatten().find(|ip| balancers.contains(ip));
-    let own = preferred.or(balancers.first().copied());
+    let address = preferred.or(balancers.first().copied());
 
     let loopback = ports::on_loopback(published).split(',').next().and_then(|entry| entry.rsplit_once(':'));
     let loopback =
         loopback.map(|(ip, _)| ip.trim_matches(['[', ']'])).filter(|_| published["spec"]["type"] == "ClusterIP");
 
-    let address = own.or(published["spec"]["externalIPs"][0].as_str()).or(loopback);
+    let address = address.or(published["spec"]["externalIPs"][0].as_str()).or(loopback);
     let describe = |port: &Value| {
         let (ip, number) = address.map_or((host, &port["nodePort"]), |address| (address, &port["port"]));
         let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
@@ -104,8 +104,8 @@ fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<Str
 impl Row {
     fn of(container: &Container, published: &[Value], virtual_ip: Option<&str>) -> Row {
         let pod = &container.pod;
-        let own = published.iter().filter(|object| service(object) == container.service);
-        let mut ports: Vec<_> = own
+        let own_services = published.iter().filter(|object| service(object) == container.service);
+        let mut ports: Vec<_> = own_services
             .filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?, virtual_ip)))
             .flatten()
             .collect();

@@ -72,7 +72,7 @@ pub async fn run(project: &ProjectArgs, args: RunArgs) -> anyhow::Result<ExitCod
     let changes = ChangeArgs::default();
     let mut deployment =
         Deployment::prepare(objects, project, &selection, &args.common, &changes, Some(&one_off)).await?;
-    let plain = prepare_job(&mut deployment.conversion, &args)?;
+    let plain_job = prepare_job(&mut deployment.conversion, &args)?;
     deployment.apply().await?;
     if args.process.detach {
         outln!("{}", one_off.name);
@@ -80,11 +80,11 @@ pub async fn run(project: &ProjectArgs, args: RunArgs) -> anyhow::Result<ExitCod
     }
 
     let (result, is_removed) = tokio::select! {
-        result = attend(objects, &plain, &args) => (result, args.rm),
+        result = attend(objects, &plain_job, &args) => (result, args.rm),
         () = interrupted()? => (Ok(ExitCode::from(INTERRUPTED)), true),
     };
     if is_removed {
-        args.common.waiting.remove_quietly(objects, &[plain]).await?;
+        args.common.waiting.remove_quietly(objects, &[plain_job]).await?;
         for part in objects.list(&PARTS).await?.iter().filter(|part| service(part) == one_off.name) {
             objects.delete(part).await?;
         }
@@ -104,9 +104,9 @@ fn prepare_job(conversion: &mut Conversion, args: &RunArgs) -> anyhow::Result<Va
     }
 
     job["spec"]["template"]["spec"]["containers"][0]["stdinOnce"] = true.into();
-    let plain = job.clone();
+    let plain_job = job.clone();
     let container = &mut job["spec"]["template"]["spec"]["containers"][0];
-    let Some(image) = conversion.record.images.get(meta::str_at(container, &["image"])) else { return Ok(plain) };
+    let Some(image) = conversion.record.images.get(meta::str_at(container, &["image"])) else { return Ok(plain_job) };
     let of_image =
         |key| meta::list_at(image, &[key]).iter().map(|word| literal(word.as_str().unwrap_or_default()).into());
 
@@ -117,10 +117,10 @@ fn prepare_job(conversion: &mut Conversion, args: &RunArgs) -> anyhow::Result<Va
         command.extend(of_image("Cmd").filter(|_| container.get("args").is_none()));
     }
     container["command"] = json!(command);
-    Ok(plain)
+    Ok(plain_job)
 }
 
-async fn started(objects: &Objects, job: &Value, waiting: WaitArgs) -> anyhow::Result<Container> {
+async fn wait_until_started(objects: &Objects, job: &Value, waiting: WaitArgs) -> anyhow::Result<Container> {
     let name = service(job);
     let services = [name.to_owned()];
     let found = waiting.poller().watch(|| containers::list(objects, &services), |found| !found.is_empty()).await?;
@@ -132,16 +132,16 @@ async fn started(objects: &Objects, job: &Value, waiting: WaitArgs) -> anyhow::R
 }
 
 /// Connects the standard streams to the Job's container, and returns its exit code.
-async fn attend(objects: &Objects, plain: &Value, args: &RunArgs) -> anyhow::Result<ExitCode> {
+async fn attend(objects: &Objects, plain_job: &Value, args: &RunArgs) -> anyhow::Result<ExitCode> {
     let waiting = args.common.waiting;
     let tty = args.process.has_tty();
     let has_gate = |container: &Container| container.pod["spec"]["containers"][0]["command"][2] == GATE[2];
-    let mut container = started(objects, plain, waiting).await?;
+    let mut container = wait_until_started(objects, plain_job, waiting).await?;
     if has_gate(&container) && !container.is_running() {
         // The image has no shell.
-        waiting.remove_quietly(objects, std::slice::from_ref(plain)).await?;
-        objects.apply(plain, false).await?;
-        container = started(objects, plain, waiting).await?;
+        waiting.remove_quietly(objects, std::slice::from_ref(plain_job)).await?;
+        objects.apply(plain_job, false).await?;
+        container = wait_until_started(objects, plain_job, waiting).await?;
     }
 
     let ended = &container.status()["state"]["terminated"];

@@ -136,11 +136,11 @@ fn conflicts(
     ports: IngressPorts,
     is_own: impl Fn(&Value) -> bool,
 ) -> Vec<String> {
-    let own: Vec<_> = ingresses.iter().filter(|ingress| is_own(ingress)).cloned().collect();
+    let own_ingresses: Vec<_> = ingresses.iter().filter(|ingress| is_own(ingress)).cloned().collect();
     let mut warnings = Vec::new();
 
     for publisher in publishers {
-        let affected = if is_own(publisher) { ingresses } else { &own };
+        let affected = if is_own(publisher) { ingresses } else { &own_ingresses };
         let (requested, has_them) = node_ports(publisher);
         let holder = format!("{} in the namespace {}", describe(publisher), meta::namespace(publisher));
 
@@ -164,10 +164,10 @@ fn hosts(ingresses: &[Value]) -> String {
         let host = ingress["spec"]["rules"][0]["host"].as_str().unwrap_or("any host");
         format!("{host} (namespace {})", meta::namespace(ingress))
     };
-    let all: BTreeSet<_> = ingresses.iter().map(of_ingress).collect();
+    let all_sites: BTreeSet<_> = ingresses.iter().map(of_ingress).collect();
 
-    let listed = all.iter().take(HOSTS_MAX).cloned().collect::<Vec<_>>().join(", ");
-    if all.len() > HOSTS_MAX { format!("{listed} and {} more", all.len() - HOSTS_MAX) } else { listed }
+    let listed = all_sites.iter().take(HOSTS_MAX).cloned().collect::<Vec<_>>().join(", ");
+    if all_sites.len() > HOSTS_MAX { format!("{listed} and {} more", all_sites.len() - HOSTS_MAX) } else { listed }
 }
 
 #[cfg(test)]

@@ -76,7 +76,9 @@ impl WaitArgs {
     /// Deletes objects, and waits until they are gone.
     pub async fn remove(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
         self.delete_all(objects, old).await?;
-        old.iter().for_each(|object| outln!("{} deleted", describe(object)));
+        for object in old {
+            outln!("{} deleted", describe(object));
+        }
         Ok(())
     }
 

@@ -165,9 +165,9 @@ fn convert(project: &Project, settings: &Settings, common: &DeployArgs) -> anyho
     ensure!(conversion.missing.is_empty(), "{}\nnothing was changed", lines(&conversion.missing));
 
     if common.no_deps && !settings.services.is_empty() {
-        let has = |service: &Service, name: &String| service.name == *name || service.guests.contains(name);
-        conversion.services.retain(|service| settings.services.iter().any(|name| has(service, &dns_label(name))));
-        conversion.images.retain(|image| conversion.services.iter().any(|service| has(service, &image.service)));
+        let includes = |service: &Service, name: &String| service.name == *name || service.guests.contains(name);
+        conversion.services.retain(|service| settings.services.iter().any(|name| includes(service, &dns_label(name))));
+        conversion.images.retain(|image| conversion.services.iter().any(|service| includes(service, &image.service)));
     }
     Ok(conversion)
 }
@@ -203,7 +203,9 @@ impl<'a> Deployment<'a> {
         ensure!(failures.is_empty(), "{}\nno service was changed", failures.join("\n"));
 
         let mut conversion = convert(&project, &settings, common)?;
-        conversion.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.one_line()));
+        for warning in &conversion.warnings {
+            eprintln!("warning: {}", warning.one_line());
+        }
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));
         }
@@ -220,8 +222,11 @@ impl<'a> Deployment<'a> {
             if changes.no_recreate && workload.is_some() {
                 service.objects = live.into_iter().rev().cloned().collect();
                 service.image_volumes.clear();
-            } else if changes.no_start && workload.is_none_or(|live| is_stopped(live)) {
-                service.objects.last_mut().into_iter().for_each(lifecycle::mark_stopped);
+            } else if changes.no_start
+                && workload.is_none_or(|live| is_stopped(live))
+                && let Some(workload) = service.objects.last_mut()
+            {
+                lifecycle::mark_stopped(workload);
             }
         }
 
@@ -341,8 +346,11 @@ impl<'a> Deployment<'a> {
             self.wait(stage.iter().flat_map(lifecycle::dependencies).filter_map(goal).collect(), Duration::ZERO)
                 .await?;
 
-            let services =
-                self.conversion.services.iter().filter(|own| stage.iter().any(|other| service(other) == own.name));
+            let services = self
+                .conversion
+                .services
+                .iter()
+                .filter(|converted| stage.iter().any(|other| service(other) == converted.name));
             stream::iter(services)
                 .map(Ok)
                 .try_for_each_concurrent(REQUESTS_MAX, |service| self.start(service, pods))

@@ -130,10 +130,11 @@ fn device(text: &str) -> anyhow::Result<Device> {
         [source, target, access] => (source, target, access),
         _ => ("", "", ""),
     };
-    let is_valid = source.starts_with('/') && target.starts_with('/') && access.chars().all(|c| "rwm".contains(c));
+    let is_valid =
+        source.starts_with('/') && target.starts_with('/') && access.chars().all(|character| "rwm".contains(character));
     ensure!(is_valid, "expected PATH[:TARGET][:rwm] with absolute paths");
 
-    let read = access.contains('r');
-    let write = access.contains('w');
-    Ok(Device { source: source.into(), target: target.into(), read, write })
+    let can_read = access.contains('r');
+    let can_write = access.contains('w');
+    Ok(Device { source: source.into(), target: target.into(), read: can_read, write: can_write })
 }

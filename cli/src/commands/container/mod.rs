@@ -188,7 +188,11 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             let found = remove::prune_and_list(&open_host()?).await?;
             let shown: Vec<_> = found.iter().filter(|container| all || container.is_running()).collect();
             match quiet {
-                true => shown.iter().for_each(|container| outln!("{}", container.name())),
+                true => {
+                    for container in &shown {
+                        outln!("{}", container.name());
+                    }
+                }
                 false => output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?,
             }
         }

@@ -48,7 +48,9 @@ pub async fn attach(host: &ContainerHost, pod: &Pod) -> anyhow::Result<IpAddr> {
     let ip = network.attach(&pod.spec().id, &pod.netns_path()?, PodNetworkOptions::default()).await?[0];
 
     let mut open = Policies::default();
-    network.pods().iter().for_each(|pod| open.set_pod(&pod.uid, Some(Isolation::default())));
+    for pod in network.pods().iter() {
+        open.set_pod(&pod.uid, Some(Isolation::default()));
+    }
     network.set_policies(open).await?;
 
     let file = pod.dir().join(ADDRESS_FILE);

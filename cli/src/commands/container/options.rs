@@ -226,7 +226,7 @@ impl RunArgs {
 
     /// The entrypoint in effect, which may be empty.
     pub fn program(&self, image: &ImageConfig) -> Vec<String> {
-        let program = self.entrypoint.clone().map_or_else(|| image.entrypoint.clone(), |own| vec![own]);
+        let program = self.entrypoint.clone().map_or_else(|| image.entrypoint.clone(), |entrypoint| vec![entrypoint]);
         if program == [""] { Vec::new() } else { program }
     }
 
@@ -273,17 +273,18 @@ impl RunArgs {
 
     /// The ports of `-p` and `-P`.
     pub fn ports(&self, image: &ImageConfig) -> anyhow::Result<Vec<PublishedPort>> {
-        let mut all = self.publish.iter().map(|text| ports::parse(text)).collect::<anyhow::Result<Vec<_>>>()?.concat();
+        let mut published =
+            self.publish.iter().map(|text| ports::parse(text)).collect::<anyhow::Result<Vec<_>>>()?.concat();
         for text in image.exposed_ports.keys().chain(&self.expose).filter(|_| self.publish_all) {
             match ports::parse(text) {
-                Ok(mut more) => {
-                    more.retain(|port| all.iter().all(|other| other.port != port.port));
-                    all.extend(more);
+                Ok(mut exposed) => {
+                    exposed.retain(|port| published.iter().all(|other| other.port != port.port));
+                    published.extend(exposed);
                 }
                 Err(_) => eprintln!("warning: -P skips {text}, which is not a TCP port"),
             }
         }
-        Ok(all)
+        Ok(published)
     }
 }
 

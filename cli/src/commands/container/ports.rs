@@ -43,7 +43,7 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
     let is_tcp = protocol.eq_ignore_ascii_case("tcp");
     ensure!(is_tcp, "-p {text}: only TCP ports can be published; with --network host, -p is not needed");
 
-    let (at, own) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (at, inner) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, outer) = at.rsplit_once(':').unwrap_or(("", at));
     let address = if address.is_empty() { "0.0.0.0" } else { address.trim_matches(['[', ']']) };
 
@@ -51,15 +51,15 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
     };
-    let own = range(own).filter(|range| *range.start() > 0);
-    let (Ok(address), Some(outer), Some(own)) =
-        (address.parse::<IpAddr>(), range(if outer.is_empty() { "0" } else { outer }), own)
+    let inner = range(inner).filter(|range| *range.start() > 0);
+    let (Ok(address), Some(outer), Some(inner)) =
+        (address.parse::<IpAddr>(), range(if outer.is_empty() { "0" } else { outer }), inner)
     else {
         bail!("-p {text}: write PORT, HOST-PORT:PORT, or ADDRESS:HOST-PORT:PORT");
     };
-    ensure!(outer == (0..=0) || outer.len() == own.len(), "-p {text}: the two ranges must have the same length");
+    ensure!(outer == (0..=0) || outer.len() == inner.len(), "-p {text}: the two ranges must have the same length");
 
-    Ok(outer.cycle().zip(own).map(|(outer, port)| PublishedPort { at: (address, outer).into(), port }).collect())
+    Ok(outer.cycle().zip(inner).map(|(outer, port)| PublishedPort { at: (address, outer).into(), port }).collect())
 }
 
 /// Rejects ports that are in use, before anything is started, and selects free ones for host port 0.
@@ -79,8 +79,8 @@ pub fn allocate(ports: &mut [PublishedPort]) -> anyhow::Result<()> {
 pub fn open(ports: &[PublishedPort], to: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
     let Some(to) = to.filter(|_| !ports.is_empty()) else { return Ok(()) };
 
-    let own = std::env::current_exe().context("finding this binary")?;
-    let mut command = Command::new(own);
+    let binary = std::env::current_exe().context("finding this binary")?;
+    let mut command = Command::new(binary);
     command
         .args(["container", "ports", &to.to_string(), &pid.to_string()])
         .args(ports.iter().map(PublishedPort::to_string));
@@ -128,7 +128,9 @@ pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Res
     };
     for published in ports {
         match TcpListener::bind(published.at).await {
-            Ok(listener) => drop(tokio::spawn(forward(listener, SocketAddr::from((to, published.port))))),
+            Ok(listener) => {
+                tokio::spawn(forward(listener, SocketAddr::from((to, published.port))));
+            }
             Err(error) => return report_status(&format!("the port {} is unavailable: {error}", published.at)),
         }
     }

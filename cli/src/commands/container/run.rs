@@ -93,10 +93,10 @@ fn check(args: &RunArgs) -> anyhow::Result<()> {
     args.docker.check()?;
     ports::allocate(&mut args.ports(&Default::default())?)?;
     ensure!(args.restart.parse::<Policy>()? == Policy::No || !args.rm, "--restart conflicts with --rm; omit one");
-    let own = skiff_runtime::image::architecture();
+    let local_arch = skiff_runtime::image::architecture();
     if let Some(platform) = args.platform.as_ref().filter(|text| !text.is_empty()) {
-        let is_own = skiff_build::architecture_of(platform) == Ok(own);
-        ensure!(is_own, "--platform {platform}: this machine is linux/{own}, and Skiff does not emulate others");
+        let is_own = skiff_build::architecture_of(platform) == Ok(local_arch);
+        ensure!(is_own, "--platform {platform}: this machine is linux/{local_arch}, and Skiff does not emulate others");
     }
     Ok(())
 }
@@ -168,22 +168,22 @@ fn resolver(args: &RunArgs) -> String {
         _ => false,
     };
 
-    let own = ResolvConf {
+    let overrides = ResolvConf {
         nameservers: args.dns.iter().map(ToString::to_string).collect(),
         searches: args.dns_search.iter().filter(|domain| *domain != ".").cloned().collect(),
         options: args.dns_option.clone(),
         ..ResolvConf::default()
     };
-    own.text() + &host.split_inclusive('\n').filter(|line| !is_replaced(line)).collect::<String>()
+    overrides.text() + &host.split_inclusive('\n').filter(|line| !is_replaced(line)).collect::<String>()
 }
 
 /// Writes the container's `resolv.conf`, `hosts` and `hostname` files.
 fn name_files(args: &RunArgs, pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
     let name = &pod.spec().hostname;
-    let own = address.map(|address| format!("{address}\t{name}\n")).unwrap_or_default();
+    let own_entry = address.map(|address| format!("{address}\t{name}\n")).unwrap_or_default();
     let files = [
         ("resolv.conf", resolver(args)),
-        ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{}{own}", args.add_host.concat())),
+        ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{}{own_entry}", args.add_host.concat())),
         ("hostname", format!("{name}\n")),
     ];
 
@@ -228,11 +228,11 @@ async fn start(
     let mut attached = pod.start_attached(spec).await?.io;
     ports::open(published, address, pod.container(CONTAINER).map_or(0, |state| state.pid))?;
     if args.interactive {
-        let mut own = pod.attach(CONTAINER).await?.io;
-        attached.stdin = own.stdin.take();
-        attached.terminal = own.terminal.take();
+        let mut container_io = pod.attach(CONTAINER).await?.io;
+        attached.stdin = container_io.stdin.take();
+        attached.terminal = container_io.terminal.take();
         // This attachment receives a copy of the output, which would block the container if unread.
-        for mut copy in [own.stdout.take(), own.stderr.take()].into_iter().flatten() {
+        for mut copy in [container_io.stdout.take(), container_io.stderr.take()].into_iter().flatten() {
             tokio::spawn(async move { tokio::io::copy(&mut copy, &mut tokio::io::sink()).await });
         }
     }

@@ -125,23 +125,25 @@ fn pair(option: &str) -> (&str, &str) {
 pub struct Volumes(Vec<Volume>);
 
 impl Volumes {
-    /// `named` is the directory of named volumes, and `own` is one that is removed with the container.
-    pub fn new(mut all: Vec<Volume>, named: &Path, own: &Path) -> anyhow::Result<Volumes> {
-        all.sort_by_key(|volume| PathBuf::from(&volume.mount.target));
+    /// `named` is the directory of named volumes, and `container_dir` is one that is removed with the container.
+    pub fn new(mut volumes: Vec<Volume>, named: &Path, container_dir: &Path) -> anyhow::Result<Volumes> {
+        volumes.sort_by_key(|volume| PathBuf::from(&volume.mount.target));
         if let Some(pair) =
-            all.windows(2).find(|pair| pair[0].mount.target == pair[1].mount.target && pair[0] != pair[1])
+            volumes.windows(2).find(|pair| pair[0].mount.target == pair[1].mount.target && pair[0] != pair[1])
         {
             bail!("{} is the target of two mounts", pair[0].mount.target);
         }
 
-        for (index, volume) in all.iter_mut().enumerate() {
+        for (index, volume) in volumes.iter_mut().enumerate() {
             match &volume.kind {
                 Kind::Bind => {}
                 Kind::Named(name) => volume.mount.source = named.join(name),
-                Kind::Anonymous | Kind::Tmpfs { .. } => volume.mount.source = own.join(format!("own-volume-{index}")),
+                Kind::Anonymous | Kind::Tmpfs { .. } => {
+                    volume.mount.source = container_dir.join(format!("own-volume-{index}"))
+                }
             }
         }
-        Ok(Volumes(all))
+        Ok(Volumes(volumes))
     }
 
     pub fn mounts(&self) -> Vec<Mount> {
@@ -149,13 +151,13 @@ impl Volumes {
     }
 
     pub fn tmpfs(&self) -> Vec<Tmpfs> {
-        let of = |volume: &Volume| match volume.kind {
+        let mount_of = |volume: &Volume| match volume.kind {
             Kind::Tmpfs { size_bytes, mode } => {
                 Some(Tmpfs { path: volume.mount.source.clone(), size_bytes, mode, page_bytes: 0 })
             }
             _ => None,
         };
-        self.0.iter().filter_map(of).collect()
+        self.0.iter().filter_map(mount_of).collect()
     }
 
     /// Creates missing directories. An empty volume gets the files, owner and mode of the image's directory.

@@ -41,19 +41,20 @@ async fn certificates(State(upstream): State<Upstream>) -> Result<Json<Value>, F
     detached(move || async move {
         let api = upstream.api();
         let left = |certificate| CertPair { certificate, key: String::new() }.seconds_left().context("cannot parse it");
-        let mut all: Vec<_> = split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", left(pem))).collect();
-        all.extend(api.certificate().map(|pem| entry("user", "", left(pem.to_owned()))));
+        let mut entries: Vec<_> =
+            split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", left(pem))).collect();
+        entries.extend(api.certificate().map(|pem| entry("user", "", left(pem.to_owned()))));
 
-        let members = limited(api.members()).await.unwrap_or_default();
-        let servers = members
-            .iter()
-            .map(|member| async { entry("server", &member.name, limited(of_server(&api.ca, &member.api_addr)).await) });
-        all.extend(futures_util::future::join_all(servers).await);
+        let members = with_timeout(api.members()).await.unwrap_or_default();
+        let servers = members.iter().map(|member| async {
+            entry("server", &member.name, with_timeout(of_server(&api.ca, &member.api_addr)).await)
+        });
+        entries.extend(futures_util::future::join_all(servers).await);
 
         let nodes = node_names(&api).await.unwrap_or_default();
-        let nodes = nodes.iter().map(|node| async { entry("node", node, limited(of_node(&api, node)).await) });
-        all.extend(futures_util::stream::iter(nodes).buffered(CONCURRENCY).collect::<Vec<_>>().await);
-        Ok(Json(Value::from(all)))
+        let nodes = nodes.iter().map(|node| async { entry("node", node, with_timeout(of_node(&api, node)).await) });
+        entries.extend(futures_util::stream::iter(nodes).buffered(CONCURRENCY).collect::<Vec<_>>().await);
+        Ok(Json(Value::from(entries)))
     })
     .await
 }
@@ -65,7 +66,7 @@ fn entry(kind: &str, name: &str, seconds_left: anyhow::Result<i64>) -> Value {
     }
 }
 
-async fn limited<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn with_timeout<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::time::timeout(TIMEOUT, request).await.ok().with_context(|| format!("no response within {TIMEOUT:?}"))?
 }
 

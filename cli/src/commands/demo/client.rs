@@ -20,7 +20,7 @@ pub struct DemoClient<'a> {
 
 /// Returns Unix milliseconds, on the clock that the pods share.
 pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |duration| duration.as_millis() as u64)
 }
 
 impl<'a> DemoClient<'a> {
@@ -65,7 +65,7 @@ impl<'a> DemoClient<'a> {
     /// Returns the `web` pods that are Ready and not terminating.
     pub async fn ready_web(&self) -> anyhow::Result<Vec<Value>> {
         let pods = self.pods("app%3Dweb").await?;
-        Ok(pods.into_iter().filter(|p| is_ready(p) && p["metadata"]["deletionTimestamp"].is_null()).collect())
+        Ok(pods.into_iter().filter(|pod| is_ready(pod) && pod["metadata"]["deletionTimestamp"].is_null()).collect())
     }
 
     /// Returns the nodes with ready endpoints of the Service, and the newest slice's revision. The list revision would
@@ -73,10 +73,10 @@ impl<'a> DemoClient<'a> {
     pub async fn endpoint_nodes(&self) -> anyhow::Result<(Vec<String>, u64)> {
         let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dweb";
         let slices = self.api.get(path).await?;
-        let endpoints = items(&slices).flat_map(|s| s["endpoints"].as_array().into_iter().flatten());
-        let ready = endpoints.filter(|e| e["conditions"]["ready"] == true);
-        let nodes = ready.filter_map(|e| e["nodeName"].as_str().map(str::to_owned)).collect();
-        let revisions = items(&slices).filter_map(|s| s["metadata"]["resourceVersion"].as_str()?.parse().ok());
+        let endpoints = items(&slices).flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
+        let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
+        let nodes = ready.filter_map(|endpoint| endpoint["nodeName"].as_str().map(str::to_owned)).collect();
+        let revisions = items(&slices).filter_map(|slice| slice["metadata"]["resourceVersion"].as_str()?.parse().ok());
         Ok((nodes, revisions.max().context("the Service has no slices")?))
     }
 
@@ -108,7 +108,7 @@ impl<'a> DemoClient<'a> {
                     let bytes = response.into_body().collect().await?.to_bytes();
                     String::from_utf8_lossy(&bytes).into_owned()
                 }
-                Err(e) => format!("{e:#}"),
+                Err(error) => format!("{error:#}"),
             };
 
             // The agents may not have connected yet to a server that has just started.
@@ -122,7 +122,7 @@ impl<'a> DemoClient<'a> {
     /// Polls until `done` returns true and returns the elapsed time. Errors, as during a failover, are retried.
     pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
         &self,
-        what: &str,
+        description: &str,
         most: Duration,
         done: impl Fn() -> F,
     ) -> anyhow::Result<Duration> {
@@ -135,6 +135,6 @@ impl<'a> DemoClient<'a> {
             Ok(Err(error)) => format!(": {error:#}"),
             Err(_) => ": the API did not respond".into(),
         };
-        bail!("timed out after {} s waiting until {what}{detail}", most.as_secs())
+        bail!("timed out after {} s waiting until {description}{detail}", most.as_secs())
     }
 }

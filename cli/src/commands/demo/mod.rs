@@ -97,8 +97,8 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         }
         Err(_) => "A step of the demo failed. The terminal shows why, and Ctrl-C there ends the demo.",
     };
-    if let Err(e) = played {
-        report.aborted(&format!("{e:#}"));
+    if let Err(error) = played {
+        report.aborted(&format!("{error:#}"));
     }
     report.time(
         "total demo time",
@@ -128,7 +128,7 @@ fn save_logs(dir: &std::path::Path) {
     let to = dir.with_extension("logs");
     let _ = std::fs::create_dir_all(&to);
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.path().extension().is_some_and(|e| e == "log") {
+        if entry.path().extension().is_some_and(|extension| extension == "log") {
             let _ = std::fs::copy(entry.path(), to.join(entry.file_name()));
         }
     }

@@ -8,7 +8,7 @@ pub fn step(text: &str) {
 }
 
 struct Row {
-    what: String,
+    label: String,
     measured: String,
     wanted: String,
     passed: bool,
@@ -25,35 +25,35 @@ impl DemoReport {
         DemoReport { lines: Vec::new(), has_time_limits }
     }
 
-    fn add(&mut self, what: &str, measured: String, wanted: String, passed: bool) {
+    fn add(&mut self, label: &str, measured: String, wanted: String, passed: bool) {
         outln!(
-            "    {} {what}: {measured}{}",
+            "    {} {label}: {measured}{}",
             if passed { "ok  " } else { "FAIL" },
             if passed { String::new() } else { format!(" (wanted: {wanted})") }
         );
-        self.lines.push(Row { what: what.to_owned(), measured, wanted, passed });
+        self.lines.push(Row { label: label.to_owned(), measured, wanted, passed });
     }
 
     /// Records a duration with an optional upper limit.
-    pub fn time(&mut self, what: &str, took: Duration, most: Option<Duration>) {
+    pub fn time(&mut self, label: &str, took: Duration, most: Option<Duration>) {
         let most = most.filter(|_| self.has_time_limits);
-        let seconds = |d: Duration| format!("{:.2} s", d.as_secs_f64());
-        let wanted = most.map_or(String::new(), |m| format!("at most {}", seconds(m)));
-        self.add(what, seconds(took), wanted, most.is_none_or(|m| took <= m));
+        let seconds = |duration: Duration| format!("{:.2} s", duration.as_secs_f64());
+        let wanted = most.map_or(String::new(), |limit| format!("at most {}", seconds(limit)));
+        self.add(label, seconds(took), wanted, most.is_none_or(|limit| took <= limit));
     }
 
     /// Records a count that must equal `wanted`.
-    pub fn exactly(&mut self, what: &str, measured: u64, wanted: u64) {
-        self.add(what, measured.to_string(), wanted.to_string(), measured == wanted);
+    pub fn exactly(&mut self, label: &str, measured: u64, wanted: u64) {
+        self.add(label, measured.to_string(), wanted.to_string(), measured == wanted);
     }
 
     /// Records a count without a check.
-    pub fn count(&mut self, what: &str, measured: u64) {
-        self.add(what, measured.to_string(), String::new(), true);
+    pub fn count(&mut self, label: &str, measured: u64) {
+        self.add(label, measured.to_string(), String::new(), true);
     }
 
-    pub fn check(&mut self, what: &str, passed: bool, measured: impl Into<String>) {
-        self.add(what, measured.into(), "yes".into(), passed);
+    pub fn check(&mut self, label: &str, passed: bool, measured: impl Into<String>) {
+        self.add(label, measured.into(), "yes".into(), passed);
     }
 
     /// Records an error that aborted the demo.
@@ -62,7 +62,7 @@ impl DemoReport {
     }
 
     pub fn failed(&self) -> bool {
-        self.lines.iter().any(|l| !l.passed)
+        self.lines.iter().any(|line| !line.passed)
     }
 
     /// Repeats only the failures, which may have scrolled away.
@@ -75,8 +75,8 @@ impl DemoReport {
         }
 
         outln!();
-        for Row { what, measured, wanted, .. } in &failed {
-            outln!("{what}: {measured} (wanted: {wanted})   <-- FAILED");
+        for Row { label, measured, wanted, .. } in &failed {
+            outln!("{label}: {measured} (wanted: {wanted})   <-- FAILED");
         }
         outln!(
             "Next: on a busy machine, pass --no-time-limits. --keep leaves the cluster and its logs for inspection."

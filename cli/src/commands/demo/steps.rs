@@ -21,7 +21,7 @@ const QUEUE: &str = "queue-0";
 /// The maximum time for an in-flight request to fail.
 const REQUEST_TIMEOUT_MS: u64 = 1000;
 fn distinct<'a>(nodes: impl Iterator<Item = &'a Value>) -> u64 {
-    nodes.map(|n| n.as_str().unwrap_or_default()).collect::<std::collections::BTreeSet<_>>().len() as u64
+    nodes.map(|node| node.as_str().unwrap_or_default()).collect::<std::collections::BTreeSet<_>>().len() as u64
 }
 
 pub async fn deploy(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
@@ -64,12 +64,12 @@ pub async fn start_traffic(demo: &DemoClient<'_>, report: &mut DemoReport) -> an
         format!("{} responses", traffic.ok),
     );
     report.exactly("nodes that respond", traffic.nodes().len() as u64, 3);
-    failed(report, "requests failed in steady state", &traffic);
+    report_failures(report, "requests failed in steady state", &traffic);
     Ok(())
 }
 
-fn failed(report: &mut DemoReport, what: &str, traffic: &super::traffic::Traffic) {
-    report.exactly(what, traffic.failed, 0);
+fn report_failures(report: &mut DemoReport, label: &str, traffic: &super::traffic::Traffic) {
+    report.exactly(label, traffic.failed, 0);
     if traffic.failed > 0 {
         outln!("         {}", traffic.describe_errors());
     }
@@ -82,7 +82,7 @@ pub async fn scale(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Re
     let took = demo.until("6 pods are Ready", TIMEOUT, || async { Ok(demo.ready_web().await?.len() == 6) }).await?;
     report.time("scaled to 6, all Ready", took, None);
     tokio::time::sleep(Duration::from_millis(1200)).await;
-    failed(report, "requests failed while scaling", &between(demo, from, now_ms()).await?);
+    report_failures(report, "requests failed while scaling", &between(demo, from, now_ms()).await?);
     Ok(())
 }
 
@@ -95,9 +95,9 @@ pub async fn roll_out(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow:
     let done = || async {
         let deployment = demo.deployment().await?;
         let status = &deployment["status"];
-        let all = |field: &str| status[field] == 6;
-        let observed = status["observedGeneration"] == deployment["metadata"]["generation"];
-        Ok(observed && all("updatedReplicas") && all("availableReplicas") && all("replicas"))
+        let is_complete = |field: &str| status[field] == 6;
+        let is_observed = status["observedGeneration"] == deployment["metadata"]["generation"];
+        Ok(is_observed && is_complete("updatedReplicas") && is_complete("availableReplicas") && is_complete("replicas"))
     };
     let took = demo.until("all 6 pods run version 2", TIMEOUT, done).await?;
     report.time("rolled out to 6 new pods", took, None);
@@ -105,8 +105,8 @@ pub async fn roll_out(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow:
     demo.until("the old pods are gone", TIMEOUT, || async { Ok(demo.pods("app%3Dweb").await?.len() == 6) }).await?;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let traffic = between(demo, from, now_ms()).await?;
-    failed(report, "requests failed during the rollout", &traffic);
-    let responds = traffic.by.keys().any(|k| k.ends_with("/2"));
+    report_failures(report, "requests failed during the rollout", &traffic);
+    let responds = traffic.by.keys().any(|key| key.ends_with("/2"));
     report.check("version 2 responds", responds, if responds { "yes" } else { "no" });
     Ok(())
 }
@@ -130,11 +130,12 @@ pub async fn kill_leader(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyh
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let acknowledged = writer.finish().await?;
     let list = demo.api.get("/api/v1/namespaces/default/configmaps").await?;
-    let there: std::collections::BTreeSet<_> = items(&list).filter_map(|o| o["metadata"]["name"].as_str()).collect();
-    let lost = acknowledged.iter().filter(|w| !there.contains(w.name.as_str())).count();
+    let there: std::collections::BTreeSet<_> =
+        items(&list).filter_map(|object| object["metadata"]["name"].as_str()).collect();
+    let lost = acknowledged.iter().filter(|write| !there.contains(write.name.as_str())).count();
     report.count("writes acknowledged around the kill", acknowledged.len() as u64);
     report.exactly("acknowledged writes lost", lost as u64, 0);
-    failed(report, "requests failed around the kill", &between(demo, from, now_ms()).await?);
+    report_failures(report, "requests failed around the kill", &between(demo, from, now_ms()).await?);
 
     demo.cluster.host.restart(&leader)?;
     demo.until("another server leads", TIMEOUT, || async { Ok(demo.cluster.leader().await? != leader) }).await?;
@@ -198,7 +199,7 @@ pub async fn lose_node(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow
     let gone = || async {
         let (nodes, revision) = demo.endpoint_nodes().await?;
         withdrawn.store(revision, Ordering::Relaxed);
-        Ok(!nodes.iter().any(|n| n == LOST_NODE))
+        Ok(!nodes.iter().any(|node| node == LOST_NODE))
     };
     demo.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
     report.time("node lost, its endpoints withdrawn", lost.elapsed(), Some(Duration::from_secs(2)));
@@ -218,7 +219,7 @@ pub async fn lose_node(demo: &DemoClient<'_>, report: &mut DemoReport) -> anyhow
     let before = between(demo, from, applied_ms).await?;
     report.count("requests failed until the endpoints were withdrawn", before.failed);
     let after = between(demo, applied_ms + 1, now_ms()).await?;
-    failed(report, "requests failed once they were withdrawn", &after);
+    report_failures(report, "requests failed once they were withdrawn", &after);
     Ok(LostNode { at: lost, processes })
 }
 
@@ -236,8 +237,8 @@ pub async fn fence(demo: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNo
     demo.until("the StatefulSet's pod serves elsewhere", TIMEOUT, moved).await?;
     report.time("node lost, the StatefulSet's pod serves elsewhere", lost.at.elapsed(), Some(Duration::from_secs(8)));
 
-    let never = !twice.into_inner();
-    report.check("it never ran twice", never, if never { "yes" } else { "no" });
+    let never_ran_twice = !twice.into_inner();
+    report.check("it never ran twice", never_ran_twice, if never_ran_twice { "yes" } else { "no" });
     Ok(())
 }
 
@@ -295,11 +296,11 @@ pub async fn kill_container(demo: &DemoClient<'_>, report: &mut DemoReport) -> a
     let killed = Instant::now();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL)?;
 
-    let again = || async {
+    let runs_again = || async {
         let pod = demo.pod(&name).await?;
         Ok(is_ready(&pod) && pod["status"]["containerStatuses"][0]["restartCount"] == 1)
     };
-    demo.until("the container runs again", TIMEOUT, again).await?;
+    demo.until("the container runs again", TIMEOUT, runs_again).await?;
 
     report.time("container killed, restarted in place and Ready", killed.elapsed(), None);
     let pod = demo.pod(&name).await?;

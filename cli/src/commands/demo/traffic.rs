@@ -22,13 +22,15 @@ pub struct Traffic {
 
 impl Traffic {
     pub fn nodes(&self) -> Vec<String> {
-        let mut nodes: Vec<_> = self.by.keys().filter_map(|k| k.split_once('/')).map(|(n, _)| n.to_owned()).collect();
+        let mut nodes: Vec<_> =
+            self.by.keys().filter_map(|key| key.split_once('/')).map(|(node, _)| node.to_owned()).collect();
         nodes.dedup();
         nodes
     }
 
     pub fn describe_errors(&self) -> String {
-        let errors = self.errors.iter().map(|(e, n)| format!("{n} x {e}")).collect::<Vec<_>>().join(", ");
+        let errors =
+            self.errors.iter().map(|(error, count)| format!("{count} x {error}")).collect::<Vec<_>>().join(", ");
         let (first, last) = self.failed_ms.unwrap_or_default();
         format!("{errors}; started {first} to {last} ms into the window")
     }

@@ -62,7 +62,7 @@ impl Writer {
     /// `moment`.
     pub async fn next_after(&self, moment: Instant, most: Duration) -> anyhow::Result<Instant> {
         loop {
-            if let Some(write) = self.acknowledged().iter().find(|w| w.begun > moment) {
+            if let Some(write) = self.acknowledged().iter().find(|write| write.begun > moment) {
                 return Ok(write.acknowledged);
             }
             anyhow::ensure!(moment.elapsed() < most, "no write was acknowledged within {} s", most.as_secs());

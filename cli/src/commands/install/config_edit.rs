@@ -5,25 +5,28 @@ use skiff_json::Value;
 
 const HEADER: &str = "# Each key is a flag of `skiff server` or `skiff agent`. Restart the service after a change.\n";
 
-/// Returns the file with the values of `given`. A file that has them all is returned unchanged.
-pub fn merge(file: &[u8], given: &Keys) -> anyhow::Result<String> {
+/// Returns the file with the values of `new_keys`. A file that has them all is returned unchanged.
+pub fn merge(file: &[u8], new_keys: &Keys) -> anyhow::Result<String> {
     let (text, mut expected) = config_file::parse(file)?;
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let mut lines: Vec<String> = if text.is_empty() { HEADER } else { text }.lines().map(String::from).collect();
 
-    let is_new = |(key, value): &(&String, &Value)| !expected.get(*key).is_some_and(|has| is_same(has, value));
-    let changes: Keys = given.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect();
+    let is_new =
+        |(key, value): &(&String, &Value)| !expected.get(*key).is_some_and(|existing| is_same(existing, value));
+    let changes: Keys = new_keys.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect();
     if changes.is_empty() && !file.is_empty() {
         return Ok(String::from_utf8(file.to_vec())?);
     }
 
-    changes.iter().for_each(|(key, value)| set(&mut lines, key, value));
+    for (key, value) in &changes {
+        set(&mut lines, key, value);
+    }
     expected.extend(changes);
 
     let has_expected = |text: &String| {
         config_file::parse(text.as_bytes()).is_ok_and(|(_, keys)| {
             keys.len() == expected.len()
-                && keys.iter().all(|(key, has)| expected.get(key).is_some_and(|value| is_same(has, value)))
+                && keys.iter().all(|(key, existing)| expected.get(key).is_some_and(|value| is_same(existing, value)))
         })
     };
     // A layout that cannot be edited by line, such as JSON, is kept as a comment.
@@ -62,7 +65,9 @@ pub fn line(key: &str, value: &Value) -> String {
 fn yaml(value: &Value) -> String {
     match value {
         Value::Array(items) => format!("[{}]", items.iter().map(yaml).collect::<Vec<_>>().join(", ")),
-        Value::String(text) if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-=:".contains(c)) => {
+        Value::String(text)
+            if text.chars().all(|character| character.is_ascii_alphanumeric() || "/._-=:".contains(character)) =>
+        {
             let read = serde_yaml::from_str::<Value>(text).unwrap_or_default();
             let is_plain = read == *value || read.as_u64().is_some_and(|number| number.to_string() == *text);
             if is_plain { text.clone() } else { value.to_string() }

@@ -84,7 +84,9 @@ impl Data {
             for name in names.iter().filter(is_ours) {
                 tree.child(name).destroy()?;
             }
-            tree.dirs.iter().for_each(|(_, dir)| remove_if_empty(dir));
+            for (_, dir) in &tree.dirs {
+                remove_if_empty(dir);
+            }
         }
         Ok(())
     }
@@ -113,12 +115,12 @@ impl Data {
         let volume_dirs = self.volume_dirs();
         // Unmounting one mount may propagate to others, or uncover them.
         loop {
-            let all = mounts::read()?;
+            let all_mounts = mounts::read()?;
             let is_ours = |mount: &&mounts::Mount| {
                 let is_volume = volume_dirs.iter().any(|parent| mount.point.starts_with(parent));
-                is_volume || mount.point == dir && mount.is_self_bind(&all) && !is_used_by_kubelet(&dir)
+                is_volume || mount.point == dir && mount.is_self_bind(&all_mounts) && !is_used_by_kubelet(&dir)
             };
-            let Some(mount) = all.iter().rev().find(is_ours) else { break };
+            let Some(mount) = all_mounts.iter().rev().find(is_ours) else { break };
 
             // A lazy unmount does not wait for an NFS server that is gone.
             umount2(&mount.point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
@@ -126,7 +128,9 @@ impl Data {
         }
 
         let remover = Remover::new(&[])?;
-        volume_dirs.iter().for_each(|dir| remover.prune(dir));
+        for dir in &volume_dirs {
+            remover.prune(dir);
+        }
         remove_if_empty(&dir);
         Ok(())
     }
@@ -187,13 +191,13 @@ impl Data {
 
         let [pods, containers] = ["/var/log/pods", "/var/log/containers"].map(Path::new);
         let links = entries(containers);
-        for own in entries(&self.dir.join("logs")) {
-            let shared = pods.join(own.file_name().unwrap_or_default());
+        for log_dir in entries(&self.dir.join("logs")) {
+            let shared = pods.join(log_dir.file_name().unwrap_or_default());
             // One of the two is a link to the other.
-            let is_link = own.read_link().is_ok_and(|to| to == shared);
-            if is_link || shared.read_link().is_ok_and(|to| to == own) {
+            let is_link = log_dir.read_link().is_ok_and(|to| to == shared);
+            if is_link || shared.read_link().is_ok_and(|to| to == log_dir) {
                 let of_pod = links.iter().filter(|link| link.read_link().is_ok_and(|to| to.starts_with(&shared)));
-                of_pod.chain([&shared]).chain(is_link.then_some(&own)).try_for_each(|path| remover.remove(path))?;
+                of_pod.chain([&shared]).chain(is_link.then_some(&log_dir)).try_for_each(|path| remover.remove(path))?;
             }
         }
         [pods, containers].into_iter().for_each(remove_if_empty);
@@ -202,10 +206,10 @@ impl Data {
 
     /// Whether `--purge` deletes the backups. It does not if they are on another mount, such as a file server.
     pub fn purges_backups(&self) -> anyhow::Result<bool> {
-        let all = mounts::read()?;
+        let all_mounts = mounts::read()?;
         let mount_of = |path: &Path| {
             let path = path.ancestors().find_map(|path| path.canonicalize().ok())?;
-            all.iter().map(|mount| &mount.point).filter(|point| path.starts_with(point)).max()
+            all_mounts.iter().map(|mount| &mount.point).filter(|point| path.starts_with(point)).max()
         };
         Ok(mount_of(&self.dir) == mount_of(&self.backup_dir))
     }

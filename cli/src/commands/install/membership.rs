@@ -45,7 +45,7 @@ pub enum Departure {
 pub struct Membership {
     api: Api,
     members: Vec<Member>,
-    own: Option<Member>,
+    own_member: Option<Member>,
 }
 
 impl Membership {
@@ -73,17 +73,17 @@ impl Membership {
 
     async fn read(api: Api, is_own: impl Fn(&Member) -> bool) -> Option<Membership> {
         let members = in_time(api.members()).await.ok()?;
-        let own = members.iter().find(|member| is_own(member)).cloned();
-        Some(Membership { api, members, own })
+        let own_member = members.iter().find(|member| is_own(member)).cloned();
+        Some(Membership { api, members, own_member })
     }
 
     /// Whether this machine counts towards the quorum of other servers.
     pub fn shares_quorum(&self) -> bool {
-        self.members.len() > 1 && self.own.as_ref().is_some_and(is_voter)
+        self.members.len() > 1 && self.own_member.as_ref().is_some_and(is_voter)
     }
 
     fn departure(&self) -> Departure {
-        self.own.as_ref().map_or(Departure::NotMember, |own| decide(own, &self.members))
+        self.own_member.as_ref().map_or(Departure::NotMember, |own_member| decide(own_member, &self.members))
     }
 }
 
@@ -99,17 +99,17 @@ fn has_quorum(members: &[Member]) -> bool {
     members.iter().any(|member| member.role == "leader")
 }
 
-fn decide(own: &Member, members: &[Member]) -> Departure {
-    let others = members.iter().filter(|member| member.id != own.id && is_voter(member));
+fn decide(own_member: &Member, members: &[Member]) -> Departure {
+    let others = members.iter().filter(|member| member.id != own_member.id && is_voter(member));
     let (down, up): (Vec<_>, Vec<_>) = others.partition(|member| member.status == "down");
 
     match (has_quorum(members), down.first()) {
         _ if up.is_empty() && down.is_empty() => Departure::OnlyServer,
-        (true, Some(Member { name, .. })) if is_voter(own) && up.len() <= down.len() => {
+        (true, Some(Member { name, .. })) if is_voter(own_member) && up.len() <= down.len() => {
             Departure::Needed(format!("{name} is down; start it or, if it is lost, run `skiff member rm {name}`"))
         }
         (true, _) => Departure::Leave,
-        (false, None) if is_voter(own) && up.len() == 1 => Departure::Needed(
+        (false, None) if is_voter(own_member) && up.len() == 1 => Departure::Needed(
             "it must run to leave; start it (`systemctl start skiff-server`) or, if it cannot start, run \
              `skiff recover` on the other server"
                 .into(),
@@ -144,10 +144,10 @@ pub async fn leave(settings: &Settings) -> anyhow::Result<()> {
 
 async fn try_leave(settings: &Settings) -> anyhow::Result<()> {
     let Some(membership) = Membership::query(settings).await else { return Ok(()) };
-    match (membership.departure(), &membership.own) {
+    match (membership.departure(), &membership.own_member) {
         (Departure::Needed(fix), _) => bail!(needed(&fix)),
-        (Departure::Leave, Some(own)) => {
-            let removed = membership.api.remove_member(&format!("{:x}", own.id)).await;
+        (Departure::Leave, Some(own_member)) => {
+            let removed = membership.api.remove_member(&format!("{:x}", own_member.id)).await;
             removed
                 .map(drop)
                 .context("this server could not leave its cluster; run this command again, or pass --force")

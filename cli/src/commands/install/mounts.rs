@@ -38,8 +38,8 @@ fn parse(table: &[u8]) -> Vec<Mount> {
 
 impl Mount {
     /// Whether this binds a directory onto itself, as the agent does to share the kubelet directory.
-    pub fn is_self_bind(&self, all: &[Mount]) -> bool {
-        all.iter().filter(|parent| parent.id == self.parent && parent.device == self.device).any(|parent| {
+    pub fn is_self_bind(&self, all_mounts: &[Mount]) -> bool {
+        all_mounts.iter().filter(|parent| parent.id == self.parent && parent.device == self.device).any(|parent| {
             self.point.strip_prefix(&parent.point).is_ok_and(|below| parent.root.join(below) == self.root)
         })
     }
@@ -82,10 +82,14 @@ impl Remover {
         match path.symlink_metadata() {
             _ if self.keep.contains(&path) => {}
             Ok(found) if found.is_dir() => {
-                entries(&path).iter().for_each(|entry| self.prune(entry));
+                for entry in &entries(&path) {
+                    self.prune(entry);
+                }
                 remove_if_empty(&path);
             }
-            Ok(found) if found.len() == 0 => drop(fs::remove_file(&path)),
+            Ok(found) if found.len() == 0 => {
+                let _ = fs::remove_file(&path);
+            }
             _ => {}
         }
     }

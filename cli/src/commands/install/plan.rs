@@ -36,15 +36,15 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `given` has the values of the command line.
-    pub fn new(role: Role, given: Keys) -> anyhow::Result<Plan> {
+    /// `new_keys` has the values of the command line.
+    pub fn new(role: Role, new_keys: Keys) -> anyhow::Result<Plan> {
         check_other_role(role)?;
-        check_env_file(role, &given)?;
+        check_env_file(role, &new_keys)?;
 
         let before = read(DEFAULT_PATH.as_ref())?;
         let file = before.as_deref().unwrap_or_default();
         let installed = Settings::with_file(role, file).context(DEFAULT_PATH)?;
-        let config = config_edit::merge(file, &spelled_as_in(&installed, given))?.into_bytes();
+        let config = config_edit::merge(file, &spelled_as_in(&installed, new_keys))?.into_bytes();
         let settings = Settings::with_file(role, &config)?;
 
         let unit = Unit::read(role.unit())?;
@@ -104,14 +104,14 @@ fn check_other_role(role: Role) -> anyhow::Result<()> {
 }
 
 fn other_role(role: Role, evidence: &str) -> String {
-    let what = if role == Role::Server { "a server" } else { "an agent" };
-    format!("this machine is already {what} ({evidence}); to change its role, run `skiff uninstall` first")
+    let description = if role == Role::Server { "a server" } else { "an agent" };
+    format!("this machine is already {description} ({evidence}); to change its role, run `skiff uninstall` first")
 }
 
 /// The environment file takes precedence over the configuration file, so it must not contradict a flag.
-fn check_env_file(role: Role, given: &Keys) -> anyhow::Result<()> {
+fn check_env_file(role: Role, new_keys: &Keys) -> anyhow::Result<()> {
     for (key, value) in role.env_keys()? {
-        if key == "config" || given.get(&key).is_some_and(|wanted| !config_edit::is_same(wanted, &value)) {
+        if key == "config" || new_keys.get(&key).is_some_and(|wanted| !config_edit::is_same(wanted, &value)) {
             let file = role.env_file();
             bail!("{} sets --{key}, which takes precedence over {DEFAULT_PATH}; remove it there first", file.display());
         }
@@ -120,13 +120,13 @@ fn check_env_file(role: Role, given: &Keys) -> anyhow::Result<()> {
 }
 
 /// Uses a flag's alias as its key if the file does.
-fn spelled_as_in(installed: &Settings, given: Keys) -> Keys {
+fn spelled_as_in(installed: &Settings, new_keys: Keys) -> Keys {
     let command = installed.role.command();
     let alias = |key: &str| {
         let aliases = command.get_arguments().find(|arg| arg.get_long() == Some(key))?.get_all_aliases()?;
         aliases.into_iter().find(|alias| installed.keys.contains_key(*alias)).map(String::from)
     };
-    given.into_iter().map(|(key, value)| (alias(&key).unwrap_or(key), value)).collect()
+    new_keys.into_iter().map(|(key, value)| (alias(&key).unwrap_or(key), value)).collect()
 }
 
 /// Rejects settings that would abandon the machine's identity in its cluster.
@@ -145,7 +145,8 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
             old.display()
         );
         let name = installed.name();
-        let is_renamed = wanted.given_name().is_some_and(|given| given != name) && old.join("agent/node.crt").exists();
+        let is_renamed =
+            wanted.given_name().is_some_and(|requested| requested != name) && old.join("agent/node.crt").exists();
         ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
     }
 
@@ -236,24 +237,26 @@ fn is_outdated(unit: &Unit, role: Role) -> bool {
 /// Whether two files have the same content.
 fn is_same_file(first: &Path, second: &Path) -> bool {
     let compare = || -> std::io::Result<bool> {
-        let a = first.metadata()?;
-        let b = second.metadata()?;
-        if a.len() != b.len() || (a.dev(), a.ino()) == (b.dev(), b.ino()) {
-            return Ok(a.len() == b.len());
+        let first_metadata = first.metadata()?;
+        let second_metadata = second.metadata()?;
+        if first_metadata.len() != second_metadata.len()
+            || (first_metadata.dev(), first_metadata.ino()) == (second_metadata.dev(), second_metadata.ino())
+        {
+            return Ok(first_metadata.len() == second_metadata.len());
         }
 
         let open = |path| std::fs::File::open(path).map(|file| std::io::BufReader::with_capacity(1 << 20, file));
-        let mut a = open(first)?;
-        let mut b = open(second)?;
+        let mut first_reader = open(first)?;
+        let mut second_reader = open(second)?;
         loop {
-            let left = a.fill_buf()?;
-            let right = b.fill_buf()?;
+            let left = first_reader.fill_buf()?;
+            let right = second_reader.fill_buf()?;
             let count = left.len().min(right.len());
             if count == 0 || left[..count] != right[..count] {
                 return Ok(left.is_empty() && right.is_empty());
             }
-            a.consume(count);
-            b.consume(count);
+            first_reader.consume(count);
+            second_reader.consume(count);
         }
     };
     compare().unwrap_or(false)

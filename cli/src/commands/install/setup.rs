@@ -168,7 +168,9 @@ fn check_host(settings: &Settings) -> anyhow::Result<()> {
 }
 
 fn print_plan(plan: &Plan, changes: &[String]) {
-    changes.iter().for_each(|change| outln!("would {change}"));
+    for change in changes {
+        outln!("would {change}");
+    }
     if changes.is_empty() {
         outln!("nothing would change");
     }

@@ -43,12 +43,12 @@ pub struct UninstallArgs {
 pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     ensure!(nix::unistd::geteuid().is_root(), "removing a service needs root: run it with sudo");
     let _turn = systemd::lock()?;
-    let all = installed(args.data_dir.as_deref())?;
-    let data: Vec<_> = all.iter().map(Data::of).collect();
+    let installations = find_installations(args.data_dir.as_deref())?;
+    let data: Vec<_> = installations.iter().map(Data::of).collect();
 
     outln!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
     let mut leaving = Vec::new();
-    for (settings, data) in all.iter().zip(&data) {
+    for (settings, data) in installations.iter().zip(&data) {
         let is_server = Role::of_data(&data.dir) == Some(Role::Server);
         let departure = if is_server { Some(membership::departure(settings).await) } else { None };
         match &departure {
@@ -57,7 +57,9 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
             _ => {}
         }
         check_storage(data, &args).await?;
-        consequences(settings, data, departure.as_ref(), args.purge)?.iter().for_each(|line| outln!("{line}"));
+        for line in &consequences(settings, data, departure.as_ref(), args.purge)? {
+            outln!("{line}");
+        }
     }
     args.confirm.ask()?;
 
@@ -101,8 +103,8 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// The settings for each data directory. A manual installation may run a server and a separate agent.
-fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
-    let mut all = Vec::new();
+fn find_installations(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
+    let mut installations = Vec::new();
     for role in Role::ALL {
         let mut settings = match Settings::load(role) {
             Err(_) if data_dir.is_some() => Settings { role, keys: Default::default() },
@@ -110,14 +112,14 @@ fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
         };
         data_dir.into_iter().try_for_each(|dir| settings.set_data_dir(dir))?;
         let is_present = Unit::read(role.unit())?.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role);
-        all.push((is_present || role.env_file().exists(), settings));
+        installations.push((is_present || role.env_file().exists(), settings));
     }
 
-    if all.iter().any(|(is_present, _)| *is_present) {
-        all.retain(|(is_present, _)| *is_present);
+    if installations.iter().any(|(is_present, _)| *is_present) {
+        installations.retain(|(is_present, _)| *is_present);
     }
-    all.dedup_by_key(|(_, settings)| settings.data_dir());
-    Ok(all.into_iter().map(|(_, settings)| settings).collect())
+    installations.dedup_by_key(|(_, settings)| settings.data_dir());
+    Ok(installations.into_iter().map(|(_, settings)| settings).collect())
 }
 
 /// Fails if this would take a second copy of the replicated volumes offline.
@@ -152,12 +154,12 @@ fn consequences(
     if crate::machine_name::duplicate_notice(&data.dir).is_some() {
         lines.push(format!("Another machine runs as {name}, and stays in the cluster."));
     } else if let Some(departure) = departure {
-        let what = "the cluster's objects, Secrets and CA";
+        let contents = "the cluster's objects, Secrets and CA";
         lines.push(match departure {
             Departure::Unknown => {
-                format!("It deletes this server's copy of {what}. If it is the only server, the cluster is lost.")
+                format!("It deletes this server's copy of {contents}. If it is the only server, the cluster is lost.")
             }
-            Departure::OnlyServer => format!("This is the only server, so it DELETES THE CLUSTER: {what}."),
+            Departure::OnlyServer => format!("This is the only server, so it DELETES THE CLUSTER: {contents}."),
             Departure::NotMember => {
                 "The cluster has no server at this machine's address; see `skiff member ls`.".into()
             }
@@ -166,7 +168,7 @@ fn consequences(
                 "The cluster will LOSE ITS QUORUM, until you run `skiff recover` on a server.".into()
             }
             Departure::NoQuorum => format!(
-                "The cluster has no quorum, and this may be the LAST COPY of {what}. To keep the cluster, start the \
+                "The cluster has no quorum, and this may be the LAST COPY of {contents}. To keep the cluster, start the \
                  other servers or run `skiff recover` instead."
             ),
         });
@@ -197,9 +199,9 @@ fn consequences(
         ("volumes", data.volumes().len(), &volume_dir, !purge),
         ("backups", backups.len(), &data.backup_dir, keeps_backups),
     ];
-    for (what, count, dir, is_kept) in stored.into_iter().filter(|(_, count, ..)| *count > 0) {
+    for (contents, count, dir, is_kept) in stored.into_iter().filter(|(_, count, ..)| *count > 0) {
         lines.push(format!(
-            "It {} the {what} in {} ({count}).",
+            "It {} the {contents} in {} ({count}).",
             if is_kept { "keeps" } else { "DELETES" },
             dir.display()
         ));
@@ -274,7 +276,9 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
     }
 
     Role::ALL.map(drop_in_path).iter().filter_map(|file| file.parent()).for_each(remove_if_empty);
-    ["/etc/skiff", "/run/skiff"].iter().for_each(|dir| remove_if_empty(dir.as_ref()));
+    for dir in ["/etc/skiff", "/run/skiff"] {
+        remove_if_empty(dir.as_ref());
+    }
     if systemd::is_booted() {
         systemctl(&["daemon-reload"])?;
     }
@@ -284,7 +288,9 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
 fn report(data: &[Data], has_local_cluster: bool) {
     outln!("uninstalled Skiff");
     let settings = super::mounts::entries("/etc/skiff".as_ref());
-    data.iter().flat_map(Data::leftovers).chain(settings).for_each(|path| outln!("kept {}", path.display()));
+    for path in data.iter().flat_map(Data::leftovers).chain(settings) {
+        outln!("kept {}", path.display());
+    }
     for data in data.iter().filter(|data| data.dir != Path::new(DEFAULT_DATA_DIR) && !data.volumes().is_empty()) {
         outln!("to delete the volumes later, run `skiff uninstall --purge --data-dir {}`", data.dir.display());
     }

@@ -181,7 +181,9 @@ fn prepare<'d>(
 ) -> anyhow::Result<Vec<ResolvedDocument<'d>>> {
     let definitions =
         documents.iter().map(|document| &document.value).filter(|object| object["kind"] == "CustomResourceDefinition");
-    definitions.clone().for_each(|definition| discovery.add_definition(definition));
+    for definition in definitions.clone() {
+        discovery.add_definition(definition);
+    }
     let discovery = &*discovery;
 
     let mut ready = Vec::new();
@@ -209,7 +211,7 @@ fn prepare_one<'d>(
     requested: Option<&str>,
 ) -> Result<ResolvedDocument<'d>, (&'static str, anyhow::Error)> {
     let object = &document.value;
-    let resource = discovery.of_object(object).map_err(|e| ("kind", e))?;
+    let resource = discovery.of_object(object).map_err(|error| ("kind", error))?;
     let name = match &object["metadata"]["name"] {
         Value::String(name) if !name.is_empty() => name.clone(),
         Value::Null | Value::String(_) => {
@@ -219,19 +221,19 @@ fn prepare_one<'d>(
         other => return Err(("metadata.name", anyhow!("metadata.name is {other}, not a string; put it in quotes"))),
     };
 
-    let own = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
-    if let (Some(own), Some(requested)) = (own, requested)
-        && own != requested
+    let declared = object["metadata"]["namespace"].as_str().filter(|namespace| !namespace.is_empty());
+    if let (Some(declared), Some(requested)) = (declared, requested)
+        && declared != requested
         && resource.namespaced
     {
-        let error = anyhow!("metadata.namespace is {own:?}, but --namespace is {requested:?}; omit one of them");
+        let error = anyhow!("metadata.namespace is {declared:?}, but --namespace is {requested:?}; omit one of them");
         return Err(("metadata.namespace", error));
     }
 
     Ok(ResolvedDocument {
         document,
         resource,
-        namespace: own.unwrap_or(default).to_owned(),
+        namespace: declared.unwrap_or(default).to_owned(),
         name,
         has_definition: false,
     })
@@ -255,8 +257,8 @@ async fn dry_run_all(
     let mut results = vec![None; ready.len()];
     let mut errors = Vec::new();
     for (resolved, result) in ready.iter().zip(&mut results) {
-        let in_new_namespace = resolved.resource.namespaced && new_namespaces.contains(&resolved.namespace.as_str());
-        if in_new_namespace || resolved.has_definition || (skips_pods && resolved.resource.kind == "Pod") {
+        let is_in_new_namespace = resolved.resource.namespaced && new_namespaces.contains(&resolved.namespace.as_str());
+        if is_in_new_namespace || resolved.has_definition || (skips_pods && resolved.resource.kind == "Pod") {
             continue;
         }
 
@@ -295,17 +297,17 @@ async fn patch(
     dry_run: &str,
 ) -> anyhow::Result<Value> {
     // Without --server-side, the file overrides concurrent scaling and edits, as with kubectl.
-    let force = options.force_conflicts || !options.server_side;
+    let should_force = options.force_conflicts || !options.server_side;
     let pairs = [
         ("fieldManager", options.field_manager.as_str()),
         ("fieldValidation", "Strict"),
-        ("force", flag(force)),
+        ("force", flag(should_force)),
         ("dryRun", dry_run),
     ];
     let path = format!("{}{}", resolved.resource.path(Some(&resolved.namespace), &resolved.name), query(&pairs));
 
     let object = edits::normalize(without_server_fields(resolved.document.value.clone(), live));
-    let adopted = live.filter(|_| force).and_then(|live| edits::adopt(&object, live, &options.field_manager));
+    let adopted = live.filter(|_| should_force).and_then(|live| edits::adopt(&object, live, &options.field_manager));
 
     let send = || async {
         match &adopted {
@@ -380,7 +382,7 @@ async fn write(api: &Api, options: &Options, resolved: &ResolvedDocument<'_>) ->
 
 fn outcome(options: &Options, resolved: &ResolvedDocument<'_>, before: Option<&Value>, after: &Value) -> &'static str {
     let document = without_server_fields(resolved.document.value.clone(), None);
-    let part = |object: &Value| applied(object, &document, &options.field_manager);
+    let part = |object: &Value| applied_parts(object, &document, &options.field_manager);
     match before {
         None => "created",
         Some(before) if part(before) == part(after) => "unchanged",
@@ -390,17 +392,17 @@ fn outcome(options: &Options, resolved: &ResolvedDocument<'_>, before: Option<&V
 
 /// Extracts the parts of an object that applying `document` can change. Comparing resourceVersion would not work,
 /// because controllers write status and annotations concurrently.
-fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
-    let has = &object["metadata"];
+fn applied_parts(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
+    let metadata = &object["metadata"];
     let wanted = &document["metadata"];
     let content = object.as_object().into_iter().flatten();
     let content = content.filter(|(key, _)| *key != "metadata" && (*key != "status" || document.get(key).is_some()));
     let named = wanted.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {
-        Some(map) => map.keys().map(|name| &has[key][name]).collect(),
-        None => vec![&has[key]],
+        Some(map) => map.keys().map(|name| &metadata[key][name]).collect(),
+        None => vec![&metadata[key]],
     });
     // Fields removed from the document show up in the manager's managedFields.
-    let owned = has["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
+    let owned = metadata["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
     content.map(|(_, value)| value).chain(named).chain(owned).cloned().collect()
 }
 
@@ -429,7 +431,7 @@ mod tests {
             let mut after = before.clone();
             *after.pointer_mut(changed).unwrap() = "2".into();
             assert_eq!(
-                applied(&before, &document, "skiff") != applied(&after, &document, "skiff"),
+                applied_parts(&before, &document, "skiff") != applied_parts(&after, &document, "skiff"),
                 expect,
                 "{changed}"
             );

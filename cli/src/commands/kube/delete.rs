@@ -61,7 +61,7 @@ struct DeleteTarget<'d> {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    if options.force && options.grace_period.is_some_and(|s| s > 0) {
+    if options.force && options.grace_period.is_some_and(|seconds| seconds > 0) {
         bail!("--force and a --grace-period greater than 0 cannot be used together");
     }
     let files = match options.filename.as_slice() {
@@ -76,14 +76,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     for document in &files {
         let resource = discovery.of_object(&document.value).with_context(|| document.location("kind"))?;
         let text = |field: &str| document.value["metadata"][field].as_str().unwrap_or_default().to_owned();
-        let namespace = Some(text("namespace")).filter(|n| !n.is_empty()).unwrap_or_else(|| api.namespace.clone());
+        let namespace =
+            Some(text("namespace")).filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| api.namespace.clone());
         targets.push(DeleteTarget { resource, namespace, name: text("name") });
     }
     if files.is_empty() {
         for (resource, name) in resolve(&discovery, &options.resources)? {
             match name {
                 Some(name) => targets.push(DeleteTarget { resource, namespace: api.namespace.clone(), name }),
-                None => targets.extend(selected(&api, &options, resource).await?),
+                None => targets.extend(select_targets(&api, &options, resource).await?),
             }
         }
     }
@@ -98,8 +99,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                 } else {
                     String::new()
                 };
-                let how = if options.force { "force deleted" } else { "deleted" };
-                print_text(&format!("{} {:?} {how}{place}\n", target.resource.qualified(), target.name))?;
+                let verb = if options.force { "force deleted" } else { "deleted" };
+                print_text(&format!("{} {:?} {verb}{place}\n", target.resource.qualified(), target.name))?;
                 gone.push((target, uid));
             }
             Err(error) if is_missing(&error) => {
@@ -126,7 +127,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 /// The objects of a kind that the labels select.
-async fn selected<'d>(api: &Api, options: &Options, resource: &'d Resource) -> anyhow::Result<Vec<DeleteTarget<'d>>> {
+async fn select_targets<'d>(
+    api: &Api,
+    options: &Options,
+    resource: &'d Resource,
+) -> anyhow::Result<Vec<DeleteTarget<'d>>> {
     if options.selector.is_empty() && !options.all {
         bail!("specify which {}: names, -l SELECTOR, or --all", resource.plural);
     }

@@ -57,13 +57,13 @@ pub(crate) fn sides(change: &Change) -> anyhow::Result<[String; 2]> {
     if change.name.starts_with("secret/") {
         mask(&mut before, &mut after);
     }
-    Ok([yaml(sorted(&before))?, yaml(sorted(&after))?])
+    Ok([yaml(sort_keys(&before))?, yaml(sort_keys(&after))?])
 }
 
 /// An apply can reorder keys, which is no change.
-fn sorted(value: &Value) -> Value {
+fn sort_keys(value: &Value) -> Value {
     if let Some(items) = value.as_array() {
-        return items.iter().map(sorted).collect::<Vec<_>>().into();
+        return items.iter().map(sort_keys).collect::<Vec<_>>().into();
     }
     let Some(fields) = value.as_object() else { return value.clone() };
 
@@ -71,7 +71,7 @@ fn sorted(value: &Value) -> Value {
     entries.sort_by_key(|(key, _)| key.as_str());
     let mut object = skiff_json::json!({});
     for (key, field) in entries {
-        object[key.as_str()] = sorted(field);
+        object[key.as_str()] = sort_keys(field);
     }
     object
 }

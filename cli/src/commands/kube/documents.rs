@@ -39,7 +39,9 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
     // Scripts that were written for kubectl expect no output about repeated keys.
     warnings
         .retain(|warning| std::io::stderr().is_terminal() || !matches!(warning, manifest::Warning::RepeatedKey { .. }));
-    warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
+    for warning in &warnings {
+        eprintln!("Warning: {warning}");
+    }
 
     if !problems.is_empty() {
         bail!("{}", problems.join("\n"));
@@ -68,13 +70,16 @@ fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
         return Ok(vec![path.to_owned()]);
     }
 
-    let mut entries: Vec<PathBuf> =
-        std::fs::read_dir(path).with_context(about)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
+    let mut entries: Vec<PathBuf> = std::fs::read_dir(path)
+        .with_context(about)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<_, _>>()?;
     entries.sort();
 
     let mut found = Vec::new();
     for entry in entries {
-        let is_ours = entry.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json");
+        let is_ours =
+            entry.extension().is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json");
         if entry.is_dir() {
             if recursive {
                 found.extend(files(&entry, true)?);

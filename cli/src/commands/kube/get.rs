@@ -56,14 +56,14 @@ pub struct Options {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
-    let all = resolve(&discovery, &options.resources)?;
+    let references = resolve(&discovery, &options.resources)?;
     if options.watch || options.watch_only {
-        let [wanted] = all.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
+        let [wanted] = references.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
         return watch(&api, &options, wanted).await;
     }
     match &options.output {
-        OutputFormat::TablePrinter { .. } => tables(&api, &options, &all).await,
-        _ => objects(&api, &options, &all).await,
+        OutputFormat::TablePrinter { .. } => tables(&api, &options, &references).await,
+        _ => objects(&api, &options, &references).await,
     }
 }
 
@@ -107,21 +107,21 @@ fn next(page: &Value) -> String {
     page["metadata"]["continue"].as_str().unwrap_or_default().to_owned()
 }
 
-async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
-    // `gap` is set when a blank line must separate the next row from the previous table.
-    let mut printed = false;
-    let mut missing = false;
-    let mut gap = false;
-    let many_kinds = all.iter().any(|(r, _)| *r != all[0].0);
+async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
+    // `needs_gap` is set when a blank line must separate the next row from the previous table.
+    let mut has_printed = false;
+    let mut is_any_missing = false;
+    let mut needs_gap = false;
+    let has_many_kinds = references.iter().any(|(resource, _)| *resource != references[0].0);
     let mut current: Option<(&Resource, TablePrinter)> = None;
 
-    for wanted @ (resource, name) in all {
+    for wanted @ (resource, name) in references {
         // Individually named objects of one resource share a table.
         let mut table = match current.take() {
             Some((previous, table)) if previous == *resource => table,
             _ => {
-                gap = printed;
-                options.table(resource, many_kinds)
+                needs_gap = has_printed;
+                options.table(resource, has_many_kinds)
             }
         };
 
@@ -132,7 +132,7 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
                 Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
                         eprintln!("{}", format_error(&error));
-                        missing = true;
+                        is_any_missing = true;
                     }
                     break;
                 }
@@ -140,10 +140,10 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
             };
 
             if page["rows"].as_array().is_some_and(|rows| !rows.is_empty()) {
-                print_text(if gap { "\n" } else { "" })?;
-                gap = false;
+                print_text(if needs_gap { "\n" } else { "" })?;
+                needs_gap = false;
                 print_text(&table.text(&page))?;
-                printed = true;
+                has_printed = true;
             }
             from = next(&page);
             if from.is_empty() {
@@ -153,27 +153,27 @@ async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow
         current = Some((*resource, table));
     }
 
-    if !printed && !missing && !options.ignore_not_found {
-        let namespaced = all.iter().any(|(r, _)| r.namespaced) && !options.all_namespaces;
-        match namespaced {
+    if !has_printed && !is_any_missing && !options.ignore_not_found {
+        let is_namespaced = references.iter().any(|(resource, _)| resource.namespaced) && !options.all_namespaces;
+        match is_namespaced {
             true => eprintln!("No resources found in {} namespace.", api.namespace),
             false => eprintln!("No resources found"),
         }
     }
-    Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if is_any_missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
+async fn objects(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
     let mut found = Vec::new();
-    let mut missing = false;
-    for wanted @ (resource, name) in all {
+    let mut is_any_missing = false;
+    for wanted @ (resource, name) in references {
         let mut from = String::new();
         loop {
             let page = match options.page(api, wanted, "application/json", &from).await {
                 Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
                         eprintln!("{}", format_error(&error));
-                        missing = true;
+                        is_any_missing = true;
                     }
                     break;
                 }
@@ -201,13 +201,13 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
     }
 
     if options.output == OutputFormat::Name {
-        let name = |(r, o): &(&Resource, Value)| {
-            format!("{}/{}\n", r.qualified(), o["metadata"]["name"].as_str().unwrap_or_default())
+        let name = |(resource, object): &(&Resource, Value)| {
+            format!("{}/{}\n", resource.qualified(), object["metadata"]["name"].as_str().unwrap_or_default())
         };
         print_text(&found.iter().map(name).collect::<String>())?;
     } else {
-        let single = matches!(all, [(_, Some(_))]);
-        let mut list: Vec<Value> = found.into_iter().map(|(_, o)| o).collect();
+        let single = matches!(references, [(_, Some(_))]);
+        let mut list: Vec<Value> = found.into_iter().map(|(_, object)| object).collect();
         if !options.show_managed_fields {
             list = list.into_iter().map(output::without_managed_fields).collect();
         }
@@ -216,12 +216,12 @@ async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyho
             print_data(&output::object(&options.output, &value))?;
         }
     }
-    Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if is_any_missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>) -> anyhow::Result<ExitCode> {
     let accept = if matches!(options.output, OutputFormat::TablePrinter { .. }) { TABLE } else { "application/json" };
-    let by_name = name.as_ref().map(|n| format!("metadata.name={n}"));
+    let by_name = name.as_ref().map(|name| format!("metadata.name={name}"));
     let fields = by_name.as_deref().unwrap_or(&options.field_selector);
     let path = resource.path(options.namespace(api), "");
     let selectors = [("labelSelector", options.selector.as_str()), ("fieldSelector", fields)];

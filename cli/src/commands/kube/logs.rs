@@ -112,8 +112,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         (Ok(_), Some(_)) => eprintln!("The pod {} no longer exists; its node kept this log.", wanted.pod),
         (pods, _) => {
             let subject = options.selector.as_deref().unwrap_or(word);
-            let with = if options.container.is_empty() { "" } else { " with that container" };
-            ensure!(pods? > 0, "{subject} has no pods{with}, and no node that responds keeps the logs of earlier ones");
+            let qualifier = if options.container.is_empty() { "" } else { " with that container" };
+            ensure!(
+                pods? > 0,
+                "{subject} has no pods{qualifier}, and no node that responds keeps the logs of earlier ones"
+            );
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -121,12 +124,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// The pods and containers that the arguments select.
 async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
-    let follow = |how| if options.follow { how } else { Follow::No };
-    let any = Query { containers: options.container.clone(), follow: follow(Follow::Always), ..Query::default() };
-    let one_pod = |name: &str| Query { pod: name.into(), follow: follow(Follow::UntilExit), ..any.clone() };
+    let follow = |mode| if options.follow { mode } else { Follow::No };
+    let query = Query { containers: options.container.clone(), follow: follow(Follow::Always), ..Query::default() };
+    let one_pod = |name: &str| Query { pod: name.into(), follow: follow(Follow::UntilExit), ..query.clone() };
 
     let Some(word) = &options.pod else {
-        return Ok(Query { label_selector: options.selector.clone().unwrap_or_default(), ..any });
+        return Ok(Query { label_selector: options.selector.clone().unwrap_or_default(), ..query });
     };
     ensure!(!word.is_empty() && !word.ends_with('/'), "specify a pod, or a workload such as deployment/web");
     let Some((kind, name)) = word.split_once('/') else { return Ok(one_pod(word)) };
@@ -144,7 +147,7 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
     }
 
     let object = object?;
-    let mut wanted = any.clone();
+    let mut wanted = query.clone();
     wanted.label_selector = names::selector_of(&object).with_context(|| format!("{word} selects no pods"))?;
     if resource.kind == "Job" {
         // Scripts wait for a Job in this way.

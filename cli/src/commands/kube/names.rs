@@ -15,25 +15,25 @@ pub fn resolve<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result
         bail!("you must specify a resource; for example: pods, deployment/web, or svc web");
     };
 
-    if words.iter().any(|w| w.contains('/')) {
+    if words.iter().any(|word| word.contains('/')) {
         let resolve_one = |word: &String| {
             let (kind, name) =
-                word.split_once('/').filter(|(k, n)| !k.is_empty() && !n.is_empty()).with_context(|| {
-                    format!("{word:?} is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too")
-                })?;
+                word.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty()).with_context(
+                    || format!("{word:?} is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too"),
+                )?;
             anyhow::Ok((discovery.find(kind)?, Some(name.to_owned())))
         };
         return words.iter().map(resolve_one).collect();
     }
 
     let mut kinds = Vec::new();
-    for word in first.split(',').filter(|w| !w.is_empty()) {
+    for word in first.split(',').filter(|word| !word.is_empty()) {
         kinds.extend(discovery.kinds(word)?);
     }
     if words.len() == 1 {
-        return Ok(kinds.into_iter().map(|k| (k, None)).collect());
+        return Ok(kinds.into_iter().map(|kind| (kind, None)).collect());
     }
-    Ok(kinds.into_iter().flat_map(|k| words[1..].iter().map(move |n| (k, Some(n.clone())))).collect())
+    Ok(kinds.into_iter().flat_map(|kind| words[1..].iter().map(move |name| (kind, Some(name.clone())))).collect())
 }
 
 /// Resolves arguments that must name exactly one object.
@@ -77,7 +77,8 @@ pub fn selector_of(object: &Value) -> Option<String> {
     let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object().filter(|_| expressions.is_none()));
 
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut pairs: Vec<String> = labels.into_iter().flatten().map(|(k, v)| format!("{k}={}", text(v))).collect();
+    let mut pairs: Vec<String> =
+        labels.into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value))).collect();
     pairs.extend(expressions.into_iter().flatten().map(|expression| {
         let values: Vec<_> = expression["values"].as_array().into_iter().flatten().map(text).collect();
         match text(&expression["operator"]).to_lowercase().as_str() {

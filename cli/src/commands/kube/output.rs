@@ -25,7 +25,9 @@ impl FromStr for OutputFormat {
             "json" => Ok(OutputFormat::Json),
             "name" => Ok(OutputFormat::Name),
             other => match other.strip_prefix("jsonpath=") {
-                Some(template) => Template::parse(template).map(OutputFormat::JsonPath).map_err(|e| format!("{e:#}")),
+                Some(template) => {
+                    Template::parse(template).map(OutputFormat::JsonPath).map_err(|error| format!("{error:#}"))
+                }
                 None => Err(format!("{other:?} is not one of wide, yaml, json, name, jsonpath=TEMPLATE")),
             },
         }
@@ -132,7 +134,7 @@ pub fn labels(labels: &Value) -> String {
         .as_object()
         .into_iter()
         .flatten()
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
     if pairs.is_empty() { "<none>".into() } else { pairs.join(",") }
 }

@@ -138,21 +138,22 @@ fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u1
         port.with_context(|| format!("{text}: {name:?} is neither a port from 1 to 65535 nor a TCP port of the pod"))
     };
 
-    let (own, target) = match service {
+    let (service_port, target) = match service {
         None => of_pod(remote).map(|port| (port, port))?,
         Some(service) => {
-            let all: Vec<_> = list(&service["spec"]["ports"]).into_iter().filter(is_tcp).collect();
-            let numbers: Vec<_> = all.iter().filter_map(|port| number(&port["port"])).collect();
-            let found = all.iter().find(|port| port["name"] == remote || number(&port["port"]) == remote.parse().ok());
+            let tcp_ports: Vec<_> = list(&service["spec"]["ports"]).into_iter().filter(is_tcp).collect();
+            let numbers: Vec<_> = tcp_ports.iter().filter_map(|port| number(&port["port"])).collect();
+            let found =
+                tcp_ports.iter().find(|port| port["name"] == remote || number(&port["port"]) == remote.parse().ok());
             let port = found.with_context(|| format!("{text}: the Service has only the TCP ports {numbers:?}"))?;
-            let own = number(&port["port"]).unwrap_or_default();
+            let service_port = number(&port["port"]).unwrap_or_default();
             let named = port["targetPort"].as_str().map(of_pod).transpose()?;
-            (own, named.or(number(&port["targetPort"])).unwrap_or(own))
+            (service_port, named.or(number(&port["targetPort"])).unwrap_or(service_port))
         }
     };
 
     let local = match local {
-        None => own,
+        None => service_port,
         Some("") => 0,
         Some(local) => local.parse().ok().with_context(|| format!("{text}: {local:?} is not a port up to 65535"))?,
     };

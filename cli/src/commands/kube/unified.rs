@@ -6,8 +6,13 @@ const PAIRS_MAX: usize = 16_000_000;
 
 /// Every line with its sign, by a longest common subsequence.
 fn edits<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
-    let head = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let tail = old[head..].iter().rev().zip(new[head..].iter().rev()).take_while(|(a, b)| a == b).count();
+    let head = old.iter().zip(new).take_while(|(old_line, new_line)| old_line == new_line).count();
+    let tail = old[head..]
+        .iter()
+        .rev()
+        .zip(new[head..].iter().rev())
+        .take_while(|(old_line, new_line)| old_line == new_line)
+        .count();
     let mut removed = &old[head..old.len() - tail];
     let mut added = &new[head..new.len() - tail];
     let mut lines: Vec<_> = old[..head].iter().map(|line| (' ', *line)).collect();
@@ -15,22 +20,23 @@ fn edits<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
     if removed.len().saturating_mul(added.len()) <= PAIRS_MAX {
         // The number of common lines, by the numbers of remaining lines.
         let mut common = vec![vec![0_u16; added.len() + 1]; removed.len() + 1];
-        for (i, a) in removed.iter().rev().enumerate() {
-            for (j, b) in added.iter().rev().enumerate() {
-                common[i + 1][j + 1] = if a == b { common[i][j] + 1 } else { common[i][j + 1].max(common[i + 1][j]) };
+        for (i, old_line) in removed.iter().rev().enumerate() {
+            for (j, new_line) in added.iter().rev().enumerate() {
+                common[i + 1][j + 1] =
+                    if old_line == new_line { common[i][j] + 1 } else { common[i][j + 1].max(common[i + 1][j]) };
             }
         }
 
-        while let ([a, old_rest @ ..], [b, new_rest @ ..]) = (removed, added) {
-            if a == b {
-                lines.push((' ', a));
+        while let ([old_line, old_rest @ ..], [new_line, new_rest @ ..]) = (removed, added) {
+            if old_line == new_line {
+                lines.push((' ', old_line));
                 removed = old_rest;
                 added = new_rest;
             } else if common[old_rest.len()][added.len()] >= common[removed.len()][new_rest.len()] {
-                lines.push(('-', a));
+                lines.push(('-', old_line));
                 removed = old_rest;
             } else {
-                lines.push(('+', b));
+                lines.push(('+', new_line));
                 added = new_rest;
             }
         }

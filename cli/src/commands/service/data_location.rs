@@ -13,9 +13,9 @@ pub fn is_installed(data_dir: &Path) -> bool {
 }
 
 /// Returns `--data-dir` if it was given, and otherwise the directory of the machine's service.
-pub fn or_installed(given: Option<&Path>) -> PathBuf {
+pub fn or_installed(explicit: Option<&Path>) -> PathBuf {
     let custom = || installed_dirs().find(|dir| dir != Path::new(DEFAULT_DATA_DIR));
-    given.map(Path::to_owned).or_else(custom).unwrap_or(DEFAULT_DATA_DIR.into())
+    explicit.map(Path::to_owned).or_else(custom).unwrap_or(DEFAULT_DATA_DIR.into())
 }
 
 fn installed_dirs() -> impl Iterator<Item = PathBuf> {

@@ -65,9 +65,9 @@ impl Role {
         command.try_get_matches_from(flags).map_err(summary)
     }
 
-    /// Converts a configuration file to flags, without those that `given` has.
-    pub fn flags_of(self, file: &[u8], given: &ArgMatches) -> anyhow::Result<Vec<String>> {
-        config_file::flags(&Command::new("skiff").subcommands(Role::ALL.map(Role::command)), self.name(), file, given)
+    /// Converts a configuration file to flags, without those that `matches` has.
+    pub fn flags_of(self, file: &[u8], matches: &ArgMatches) -> anyhow::Result<Vec<String>> {
+        config_file::flags(&Command::new("skiff").subcommands(Role::ALL.map(Role::command)), self.name(), file, matches)
     }
 
     /// Parses the flags that the service would have with this configuration file.
@@ -130,15 +130,15 @@ fn split_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
-    for c in text.chars() {
+    for character in text.chars() {
         match quote {
-            None if c.is_whitespace() => words.extend(word.take()),
-            None if c == '"' || c == '\'' => {
-                quote = Some(c);
+            None if character.is_whitespace() => words.extend(word.take()),
+            None if character == '"' || character == '\'' => {
+                quote = Some(character);
                 word.get_or_insert_default();
             }
-            Some(open) if c == open => quote = None,
-            _ => word.get_or_insert_default().push(c),
+            Some(open) if character == open => quote = None,
+            _ => word.get_or_insert_default().push(character),
         }
     }
     words.extend(word);

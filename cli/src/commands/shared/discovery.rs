@@ -51,7 +51,7 @@ pub struct Discovery {
 }
 
 fn texts(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(String::from)).collect()
+    value.as_array().into_iter().flatten().filter_map(|item| item.as_str().map(String::from)).collect()
 }
 
 fn text(value: &Value) -> String {
@@ -59,11 +59,11 @@ fn text(value: &Value) -> String {
 }
 
 fn read(document: &Value) -> Vec<Resource> {
-    let mut all = Vec::new();
+    let mut resources = Vec::new();
     for group in document["items"].as_array().into_iter().flatten() {
         for version in group["versions"].as_array().into_iter().flatten() {
             for resource in version["resources"].as_array().into_iter().flatten() {
-                all.push(Resource {
+                resources.push(Resource {
                     group: text(&group["metadata"]["name"]),
                     version: text(&version["version"]),
                     plural: text(&resource["resource"]),
@@ -77,7 +77,7 @@ fn read(document: &Value) -> Vec<Resource> {
             }
         }
     }
-    all
+    resources
 }
 
 impl Discovery {
@@ -112,13 +112,17 @@ impl Discovery {
     pub fn find(&self, word: &str) -> anyhow::Result<&Resource> {
         let lower = word.to_lowercase();
         let (name, rest) = lower.split_once('.').unwrap_or((&lower, ""));
-        let means = |r: &&Resource| {
-            let versioned = if r.group.is_empty() { r.version.clone() } else { format!("{}.{}", r.version, r.group) };
-            let named = r.plural == name
-                || r.singular == name
-                || r.kind.to_lowercase() == name
-                || r.short_names.iter().any(|s| s == name);
-            named && (rest.is_empty() || r.group == rest || versioned == rest)
+        let means = |resource: &&Resource| {
+            let versioned = if resource.group.is_empty() {
+                resource.version.clone()
+            } else {
+                format!("{}.{}", resource.version, resource.group)
+            };
+            let has_name = resource.plural == name
+                || resource.singular == name
+                || resource.kind.to_lowercase() == name
+                || resource.short_names.iter().any(|short_name| short_name == name);
+            has_name && (rest.is_empty() || resource.group == rest || versioned == rest)
         };
         let found = self.resources.iter().find(means);
         found.ok_or_else(|| anyhow!("the server doesn't have a resource type {word:?}"))
@@ -126,8 +130,11 @@ impl Discovery {
 
     /// Resolves an argument to one resource, or to all resources of a category such as `all`.
     pub fn kinds(&self, word: &str) -> anyhow::Result<Vec<&Resource>> {
-        let of_category: Vec<&Resource> =
-            self.resources.iter().filter(|r| r.categories.iter().any(|c| c == word)).collect();
+        let of_category: Vec<&Resource> = self
+            .resources
+            .iter()
+            .filter(|resource| resource.categories.iter().any(|category| category == word))
+            .collect();
         if of_category.is_empty() { Ok(vec![self.find(word)?]) } else { Ok(of_category) }
     }
 

@@ -19,7 +19,7 @@ pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
 pub fn format_error(error: &anyhow::Error) -> String {
     let Some(api_error) = error.downcast_ref::<ApiError>() else { return format!("error: {error:#}") };
     let message = api_error.status["message"].as_str().map_or_else(|| api_error.status.to_string(), String::from);
-    match api_error.status["reason"].as_str().filter(|r| !r.is_empty()) {
+    match api_error.status["reason"].as_str().filter(|reason| !reason.is_empty()) {
         Some(reason) => format!("Error from server ({reason}): {message}"),
         None => format!("Error from server: {message}"),
     }
@@ -27,5 +27,5 @@ pub fn format_error(error: &anyhow::Error) -> String {
 
 /// Whether the error is a 404 from the server.
 pub fn is_missing(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ApiError>().is_some_and(|e| e.code == 404)
+    error.downcast_ref::<ApiError>().is_some_and(|api_error| api_error.code == 404)
 }

@@ -155,21 +155,25 @@ fn site_lines(report: &Report) -> Vec<String> {
     lines
 }
 
-/// The verdict, the problems and the sites. `own` are labelled findings of the command, which come first. They are
-/// fresher than the list's failing tasks if `has_tasks`.
-pub fn screen(report: &anyhow::Result<Report>, own: &[(&str, String)], has_tasks: bool) -> String {
-    let has_own_problem = own.iter().any(|(label, _)| *label == "Problem");
-    let own = own.iter().map(|(label, text)| row(label, text));
+/// The verdict, the problems and the sites. `extra_rows` are labelled findings of the command, which come first. They
+/// are fresher than the list's failing tasks if `has_tasks`.
+pub fn screen(report: &anyhow::Result<Report>, extra_rows: &[(&str, String)], has_tasks: bool) -> String {
+    let has_own_problem = extra_rows.iter().any(|(label, _)| *label == "Problem");
+    let extra_rows = extra_rows.iter().map(|(label, text)| row(label, text));
 
     let sections = match report {
         Ok(report) => [
             vec![if has_own_problem { "Something is broken.".into() } else { report.verdict.one_line() }],
-            own.chain(problem_lines(report, |problem| !has_tasks || problem.kind != Kind::TaskFailing)).collect(),
+            extra_rows
+                .chain(problem_lines(report, |problem| !has_tasks || problem.kind != Kind::TaskFailing))
+                .collect(),
             site_lines(report),
         ],
-        Err(error) => {
-            [own.collect(), vec![row("Unknown", &format!("cannot read the cluster's problems: {error:#}"))], Vec::new()]
-        }
+        Err(error) => [
+            extra_rows.collect(),
+            vec![row("Unknown", &format!("cannot read the cluster's problems: {error:#}"))],
+            Vec::new(),
+        ],
     };
     sections.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
 }

@@ -19,7 +19,7 @@ impl LineReader {
     /// Returns the next line without its newline, or `None` at the end of the body.
     pub async fn next(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
         loop {
-            if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 let line = self.buffer.split_to(end).freeze();
                 self.buffer.advance(1);
                 return Ok(Some(line));

@@ -38,5 +38,5 @@ pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
 
 /// Whether the error is a closed stdout pipe (`skiff get pods | head -1`).
 pub fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == std::io::ErrorKind::BrokenPipe)
+    error.downcast_ref::<std::io::Error>().is_some_and(|io_error| io_error.kind() == std::io::ErrorKind::BrokenPipe)
 }

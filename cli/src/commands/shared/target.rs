@@ -109,7 +109,7 @@ pub fn move_leading_flags(mut arguments: Vec<OsString>) -> Vec<OsString> {
 /// Builds a query string with its leading `?`, omitting empty values. It is empty if all are omitted.
 pub fn query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
-    for (key, value) in pairs.iter().filter(|(_, v)| !v.is_empty()) {
+    for (key, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
         text.push(if text.is_empty() { '?' } else { '&' });
         let _ = write!(text, "{key}={}", encode(value));
     }

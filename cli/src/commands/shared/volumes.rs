@@ -43,7 +43,9 @@ pub async fn trash(api: &Api, view: &View) -> Vec<(String, TrashEntry)> {
 /// Parses `NAME` or `NAMESPACE/NAME`.
 pub fn claim_key(text: &str, default_namespace: &str) -> anyhow::Result<Key> {
     let (namespace, name) = text.split_once('/').unwrap_or((default_namespace, text));
-    let is_name = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+    let is_name = |part: &str| {
+        !part.is_empty() && part.chars().all(|character| character.is_ascii_alphanumeric() || "-.".contains(character))
+    };
 
     ensure!(is_name(namespace) && is_name(name), "{text:?} is not a claim; write NAME or NAMESPACE/NAME");
     Ok(Key::new(namespace, name))

@@ -38,9 +38,9 @@ impl WhatIf {
     }
 
     /// Also loads resources that the scheduler does not read, given by group and plural.
-    pub async fn load_with(api: &Api, more: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
+    pub async fn load_with(api: &Api, extra_resources: &[(&str, &str)]) -> anyhow::Result<WhatIf> {
         let mut requests = Vec::new();
-        for (group, plural) in RESOURCES.iter().chain(more) {
+        for (group, plural) in RESOURCES.iter().chain(extra_resources) {
             let base = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/v1") };
             requests.push(async move {
                 api.get(&format!("{base}/{plural}")).await.with_context(|| format!("reading the {plural}"))
@@ -49,7 +49,7 @@ impl WhatIf {
         let lists = futures_util::future::join_all(requests).await;
 
         let mut objects = Vec::new();
-        for ((group, plural), list) in RESOURCES.iter().chain(more).copied().zip(lists) {
+        for ((group, plural), list) in RESOURCES.iter().chain(extra_resources).copied().zip(lists) {
             let list = list?;
             objects.extend(items(&list).map(|object| (Resource::new(group, "v1", plural), object.clone())));
         }
@@ -65,17 +65,17 @@ impl WhatIf {
     }
 
     pub fn of(objects: Vec<(Resource, Value)>) -> anyhow::Result<WhatIf> {
-        let mut all = WhatIf::default();
+        let mut what_if = WhatIf::default();
         for (resource, object) in objects {
             let name = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
             let key = Key::new(name("namespace"), name("name"));
-            all.view.apply(&resource, &key, Some(object.to_string().as_bytes()))?;
+            what_if.view.apply(&resource, &key, Some(object.to_string().as_bytes()))?;
             if resource.plural == "pods" {
-                all.pods.insert(key, object);
+                what_if.pods.insert(key, object);
             }
         }
-        all.scheduler.reset(&all.view);
-        Ok(all)
+        what_if.scheduler.reset(&what_if.view);
+        Ok(what_if)
     }
 
     /// A copy for another simulation.

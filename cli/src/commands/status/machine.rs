@@ -180,13 +180,13 @@ impl MachineStatus {
         self.quorum = Some(self.leader.is_some());
 
         for member in members {
-            let up = member.status != "down";
-            self.problems.extend((!up).then(|| format!("the server {} is down", member.name)));
+            let is_up = member.status != "down";
+            self.problems.extend((!is_up).then(|| format!("the server {} is down", member.name)));
             self.servers.push(Server {
                 name: Some(member.name),
                 address: member.api_addr,
                 role: Some(member.role),
-                up,
+                up: is_up,
             });
         }
         ensure!(self.leader.is_some(), NO_QUORUM);
@@ -234,16 +234,17 @@ impl MachineStatus {
             let words = [name.as_deref(), Some(address), role.as_deref(), Some(if *up { "up" } else { "down" })];
             rows.push(("Server", words.into_iter().flatten().collect::<Vec<_>>().join("  ")));
         }
-        rows.extend(self.quorum.map(|has| ("Quorum", if has { "yes" } else { "lost" }.into())));
+        rows.extend(self.quorum.map(|has_quorum| ("Quorum", if has_quorum { "yes" } else { "lost" }.into())));
         rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));
         rows.extend(self.backup.iter().flat_map(|backup| &backup.volumes).map(|line| ("Volume", line.clone())));
 
         let recent =
             self.failing_tasks.iter().filter(|task| !task.persistent).map(|task| ("Warning", task.to_string()));
-        let own: Vec<_> = self.problems.iter().map(|problem| ("Problem", problem.clone())).chain(recent).collect();
+        let extra_rows: Vec<_> =
+            self.problems.iter().map(|problem| ("Problem", problem.clone())).chain(recent).collect();
 
         let line = |(label, value): &(&str, String)| format!("{:<9}{}", format!("{label}:"), value.one_line());
         let machine = rows.iter().map(line).collect::<Vec<_>>().join("\n");
-        format!("{}\n\n{machine}", problem_list::screen(&self.health.0, &own, true))
+        format!("{}\n\n{machine}", problem_list::screen(&self.health.0, &extra_rows, true))
     }
 }

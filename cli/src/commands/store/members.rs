@@ -36,7 +36,7 @@ pub async fn run(args: MembersArgs) -> anyhow::Result<()> {
 
     let ids = args.vote.iter().map(|name| find(&members, name)).collect::<Result<_, _>>()?;
     let mut client = MembersClient::new(channel.clone());
-    client.set_voters(Voters { ids }).await.map_err(|e| args.member.failed("changing the members at", &e))?;
+    client.set_voters(Voters { ids }).await.map_err(|error| args.member.failed("changing the members at", &error))?;
     let members = list(&args, channel.clone()).await?;
     show(&args, channel, members).await
 }
@@ -44,7 +44,7 @@ pub async fn run(args: MembersArgs) -> anyhow::Result<()> {
 async fn list(args: &MembersArgs, channel: Channel) -> anyhow::Result<Vec<pb::Member>> {
     let request = pb::MemberListRequest { linearizable: true };
     let response = ClusterClient::new(channel).member_list(request).await;
-    Ok(response.map_err(|e| args.member.failed("listing the members at", &e))?.into_inner().members)
+    Ok(response.map_err(|error| args.member.failed("listing the members at", &error))?.into_inner().members)
 }
 
 /// Finds a member by name or hexadecimal ID.
@@ -63,7 +63,7 @@ fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
 
 async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) -> anyhow::Result<()> {
     let status = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
-    let status = status.map_err(|e| args.member.failed("requesting the status of", &e))?.into_inner();
+    let status = status.map_err(|error| args.member.failed("requesting the status of", &error))?.into_inner();
 
     let mut rows = Vec::new();
     let mut entries = Vec::new();

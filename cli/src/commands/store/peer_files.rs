@@ -44,8 +44,8 @@ impl PeerFiles {
                     current = now;
                     logged = None;
                 }
-                Err(e) => {
-                    let problem = format!("{e:#}");
+                Err(error) => {
+                    let problem = format!("{error:#}");
                     if logged.as_ref() != Some(&problem) {
                         tracing::warn!("the peer certificate has changed and cannot be loaded, retrying: {problem}");
                         logged = Some(problem);

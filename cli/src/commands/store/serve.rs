@@ -94,9 +94,9 @@ pub struct ServeArgs {
 fn listen(addr: &str, purpose: &str, secure: bool) -> anyhow::Result<TcpListener> {
     let addr = address(addr)?;
     let listener = TcpListener::bind(&addr).with_context(|| format!("listening for {purpose} at {addr}"))?;
-    let loopback = listener.local_addr()?.ip().is_loopback();
+    let is_loopback = listener.local_addr()?.ip().is_loopback();
     ensure!(
-        secure || loopback,
+        secure || is_loopback,
         "{addr} is not on loopback, and without TLS anyone on the network could read and change the data: configure certificates for {purpose}, or use --insecure"
     );
     Ok(listener)
@@ -146,7 +146,7 @@ impl ServeArgs {
             None => advertised_address(peers_bound, "--advertise-peer")?,
         };
         let initial = self.initial_cluster.as_deref().map(peers).transpose()?.unwrap_or_default();
-        if !initial.is_empty() && !initial.iter().any(|p| p.addr == peer_addr) {
+        if !initial.is_empty() && !initial.iter().any(|peer| peer.addr == peer_addr) {
             bail!(
                 "this member's peer address {peer_addr} is not in --initial-cluster; set --advertise-peer to the one that is"
             );
@@ -155,7 +155,7 @@ impl ServeArgs {
         Ok(Config {
             name: self.name.clone(),
             peer_addr,
-            join: self.join.iter().map(|a| address(a)).collect::<Result<_, _>>()?,
+            join: self.join.iter().map(|text| address(text)).collect::<Result<_, _>>()?,
             initial,
             initial_token: self.initial_cluster_token.clone(),
             learner: self.learner,

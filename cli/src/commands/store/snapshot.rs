@@ -77,12 +77,13 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         Some(list) => peers(list)?,
         None => peers(&format!("{}={}", args.name, args.advertise_peer))?,
     };
-    let own = initial.iter().find(|p| p.name == args.name);
-    let own = own.with_context(|| format!("no member of the initial cluster is called {:?}; set --name", args.name))?;
+    let own_peer = initial.iter().find(|peer| peer.name == args.name);
+    let own_peer =
+        own_peer.with_context(|| format!("no member of the initial cluster is called {:?}; set --name", args.name))?;
 
     let options = RestoreOptions {
         data_dir: args.data_dir.clone(),
-        peer_addr: own.addr.clone(),
+        peer_addr: own_peer.addr.clone(),
         initial: initial.clone(),
         initial_token: args.initial_cluster_token.clone(),
         revision_bump: args.bump_revision,
@@ -94,23 +95,23 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         "restored as member {id:x}; start it: skiff store serve --name {} --data-dir {} --listen-peer {}",
         args.name,
         args.data_dir.display(),
-        own.addr
+        own_peer.addr
     );
     Ok(())
 }
 
 async fn save(args: SaveArgs) -> anyhow::Result<()> {
     let channel = args.member.connect().await?;
-    let failed = |e: &tonic::Status| args.member.failed("taking a snapshot from", e);
+    let failed = |status: &tonic::Status| args.member.failed("taking a snapshot from", status);
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(64 << 20);
-    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|e| failed(&e))?.into_inner();
+    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|error| failed(&error))?.into_inner();
 
     let unfinished = PartialFile::beside(&args.file);
     let path = &unfinished.0;
     let mut file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let mut size = 0;
     let mut remaining = u64::MAX;
-    while let Some(chunk) = stream.message().await.map_err(|e| failed(&e))? {
+    while let Some(chunk) = stream.message().await.map_err(|error| failed(&error))? {
         file.write_all(&chunk.blob).with_context(|| format!("writing {}", path.display()))?;
         size += chunk.blob.len();
         remaining = chunk.remaining_bytes;

@@ -30,10 +30,11 @@ pub fn check(file: &MergedKubeconfig) -> anyhow::Result<()> {
     as_owner(file, || read(&file.path).map(drop))
 }
 
-/// Copies the entries of the kubeconfig `own` under `name`. The context is selected if it is new, or with `select`.
-pub fn add(file: &mut MergedKubeconfig, name: &str, own: &Path, select: bool) -> anyhow::Result<()> {
-    let own = read(own)?;
-    let previous = edit(file, |config| insert(config, name, &own, select))?;
+/// Copies the entries of the kubeconfig `source_path` under `name`. The context is selected if it is new, or with
+/// `select`.
+pub fn add(file: &mut MergedKubeconfig, name: &str, source_path: &Path, select: bool) -> anyhow::Result<()> {
+    let source = read(source_path)?;
+    let previous = edit(file, |config| insert(config, name, &source, select))?;
     file.previous_context = previous.unwrap_or(file.previous_context.clone());
     Ok(())
 }
@@ -47,13 +48,13 @@ fn find<'c>(config: &'c Value, list: &str, name: &str) -> Option<&'c Value> {
 }
 
 /// Returns the context that is no longer the current one.
-fn insert(config: &mut Value, name: &str, own: &Value, select: bool) -> Option<String> {
+fn insert(config: &mut Value, name: &str, source: &Value, select: bool) -> Option<String> {
     let existing = find(config, "contexts", name).map(|entry| entry["context"].clone());
-    let select = select || existing.is_none();
+    let should_select = select || existing.is_none();
     // The user may have set a namespace in the context.
     let context = existing.unwrap_or(json!({"cluster": name, "user": name}));
 
-    let contents = [&own["clusters"][0]["cluster"], &own["users"][0]["user"], &context];
+    let contents = [&source["clusters"][0]["cluster"], &source["users"][0]["user"], &context];
     for ((list, field), content) in LISTS.into_iter().zip(contents) {
         let mut entries = config[list].as_array().cloned().unwrap_or_default();
         let entry = json!({"name": name, field: content});
@@ -65,7 +66,7 @@ fn insert(config: &mut Value, name: &str, own: &Value, select: bool) -> Option<S
     }
 
     let previous = config["current-context"].as_str().unwrap_or_default().to_owned();
-    if !select || previous == name {
+    if !should_select || previous == name {
         return None;
     }
     config["current-context"] = name.into();

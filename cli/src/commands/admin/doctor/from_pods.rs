@@ -29,7 +29,8 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
 
     let route = format!("checkup/pods/{}", RandomState::new().hash_one(0) as u32);
     let created =
-        each(nodes.iter().map(|node| call_node::<CreateResponse>(api, "PUT", node, &route, &Value::Null))).await;
+        run_concurrently(nodes.iter().map(|node| call_node::<CreateResponse>(api, "PUT", node, &route, &Value::Null)))
+            .await;
     let mut pods: Vec<Pod<'_>> = Vec::new();
     for (node, created) in nodes.iter().zip(created) {
         match flatten(created) {
@@ -45,10 +46,10 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
     let plans: Vec<_> = others.iter().map(plan).collect();
     let runs =
         pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<CheckResults>(api, "POST", node, &route, plan));
-    let outcomes = each(runs).await;
+    let outcomes = run_concurrently(runs).await;
 
     // A probe pod that is not deleted expires.
-    each(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
+    run_concurrently(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
 
     let earlier_faults = report.faults.len();
     let mut tested = 0;
@@ -74,7 +75,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
     })
 }
 
-async fn each<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
+async fn run_concurrently<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     futures_util::stream::iter(calls.collect::<Vec<_>>()).buffered(CONCURRENCY).collect().await
 }
 
@@ -98,8 +99,11 @@ async fn targets(api: &Api, node: &str) -> anyhow::Result<(String, SocketAddr)> 
 /// in a large cluster.
 fn others<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
     let ring = pods[index + 1..].iter().chain(&pods[..index]);
-    let all = ring.flat_map(|(node, ips)| ips.iter().map(|ip| (*node, *ip)));
-    all.filter(|(_, ip)| pods[index].1.iter().any(|own| own.is_ipv4() == ip.is_ipv4())).take(TARGETS_MAX).collect()
+    let targets = ring.flat_map(|(node, ips)| ips.iter().map(|ip| (*node, *ip)));
+    targets
+        .filter(|(_, ip)| pods[index].1.iter().any(|source_ip| source_ip.is_ipv4() == ip.is_ipv4()))
+        .take(TARGETS_MAX)
+        .collect()
 }
 
 fn describe(node: &str, others: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {

@@ -214,12 +214,12 @@ fn lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
     );
 
     let faults = checkup.faults.iter().chain((apart_ms > CLOCK_SKEW_MAX_MS).then_some(&clock));
-    let own = faults.map(|fault| format!("{node}: {fault}"));
+    let node_faults = faults.map(|fault| format!("{node}: {fault}"));
     let paths = checkup
         .passages
         .iter()
         .filter_map(|path| Some(format!("{node} -> {} ({}): {}", path.node, path.pods, path.fault.as_ref()?)));
-    own.chain(paths).collect()
+    node_faults.chain(paths).collect()
 }
 
 #[cfg(test)]

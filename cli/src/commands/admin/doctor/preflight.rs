@@ -50,8 +50,8 @@ pub fn run(options: &Options, report: &mut DoctorReport) -> String {
 pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
     let dir = options.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let is_root = nix::unistd::geteuid().is_root();
-    let mut check = |what: &str, faults: Vec<String>| match faults.is_empty() {
-        true => report.passed.push(what.to_owned()),
+    let mut check = |subject: &str, faults: Vec<String>| match faults.is_empty() {
+        true => report.passed.push(subject.to_owned()),
         false => report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}"))),
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
@@ -76,7 +76,7 @@ pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
         }
 
         let ports = PORTS.into_iter().zip(needs.ports);
-        let faults = ports.filter_map(|((protocol, _, advice), port)| taken((protocol, port?, advice)));
+        let faults = ports.filter_map(|((protocol, _, advice), port)| check_port((protocol, port?, advice)));
         check("no other program uses the ports 6443, 2380, 6445 and 4789/udp", faults.collect());
     } else {
         check("running as root", vec!["Skiff needs root: run this command with sudo".into()]);
@@ -112,7 +112,7 @@ fn overlay(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns a fault if a program other than Skiff listens on the port.
-fn taken((protocol, port, advice): (&str, u16, &str)) -> Option<String> {
+fn check_port((protocol, port, advice): (&str, u16, &str)) -> Option<String> {
     let tables =
         ["", "6"].map(|family| fs::read_to_string(format!("/proc/net/{protocol}{family}")).unwrap_or_default());
     let inode = tables.iter().flat_map(|table| table.lines()).find_map(|line| listener(line, port))?;

@@ -130,7 +130,7 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
             PodOutcome::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
             PodOutcome::Down(reason) => (format!("with {node}"), reason.to_string()),
         };
-        let took = measured.map(|all| match (&row.outcome, all[index]) {
+        let took = measured.map(|durations| match (&row.outcome, durations[index]) {
             (PodOutcome::Moves(..), Some(took)) => format!("{:.1} s", took.as_secs_f64()),
             (PodOutcome::Moves(..), None) if row.is_replicated => "stayed".into(),
             (PodOutcome::Moves(..), None) => "not yet".into(),

@@ -29,12 +29,12 @@ const PUBLISHERS: [(&str, &str, &str); 3] = [
 ];
 
 struct Risk {
-    what: String,
+    problem: String,
     fix: String,
 }
 
-fn risk(what: impl Into<String>, fix: impl Into<String>) -> Risk {
-    Risk { what: what.into(), fix: fix.into() }
+fn risk(problem: impl Into<String>, fix: impl Into<String>) -> Risk {
+    Risk { problem: problem.into(), fix: fix.into() }
 }
 
 struct Facts {
@@ -63,7 +63,7 @@ pub async fn report(api: &Api) -> anyhow::Result<String> {
         }
 
         text += &format!("{machine}: cannot be lost\n");
-        text.extend(risks.iter().map(|Risk { what, fix }| format!("  {what}\n    fix: {fix}\n")));
+        text.extend(risks.iter().map(|Risk { problem, fix }| format!("  {problem}\n    fix: {fix}\n")));
         needed.push(machine);
     }
 
@@ -147,25 +147,25 @@ impl Facts {
         let node = self.cluster.view.nodes.get(&Key::new("", machine));
         let node_ips = node.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
         let servers = self.members.iter().filter(|member| member.name == machine);
-        let mut own: BTreeSet<IpAddr> = node_ips.flat_map(|entry| entry.address.parse()).collect();
-        own.extend(servers.flat_map(|member| member.api_addr.parse()).map(|address: SocketAddr| address.ip()));
+        let mut machine_ips: BTreeSet<IpAddr> = node_ips.flat_map(|entry| entry.address.parse()).collect();
+        machine_ips.extend(servers.flat_map(|member| member.api_addr.parse()).map(|address: SocketAddr| address.ip()));
 
         let mut risks = Vec::new();
         let (api_fix, site_fix) = match &self.virtual_ip {
             None => (ADD_VIRTUAL_IP.to_owned(), ADD_VIRTUAL_IP),
             Some(status) => {
                 if status.candidates == [machine] {
-                    let what = format!("no other server can take the virtual IP {}", status.address);
-                    risks.push(risk(what, "run another server on its subnet; `skiff doctor` shows why none does"));
+                    let problem = format!("no other server can take the virtual IP {}", status.address);
+                    risks.push(risk(problem, "run another server on its subnet; `skiff doctor` shows why none does"));
                 }
                 (format!("set its server to https://{}", status.api), "set externalTrafficPolicy to Cluster")
             }
         };
 
-        if !self.api_ips.is_empty() && self.api_ips.is_subset(&own) {
+        if !self.api_ips.is_empty() && self.api_ips.is_subset(&machine_ips) {
             risks.push(risk("kubectl stops working: this kubeconfig names only this machine", api_fix));
         }
-        for (object, address) in self.published.iter().filter(|(_, address)| own.contains(address)) {
+        for (object, address) in self.published.iter().filter(|(_, address)| machine_ips.contains(address)) {
             risks.push(risk(format!("{object} stops responding at {address}"), site_fix));
         }
         risks
@@ -173,10 +173,11 @@ impl Facts {
 
     fn storage_risk(&self, machine: &str) -> Option<Risk> {
         let status = self.storage.as_ref()?;
-        let own = status.machines.iter().find(|other| other.node == machine && other.state != MachineState::Down)?;
+        let machine_status =
+            status.machines.iter().find(|other| other.node == machine && other.state != MachineState::Down)?;
         let monitors = status.machines.iter().filter(|other| other.monitor == Some(true)).count();
 
-        (status.copies < 3 || own.monitor == Some(true) && monitors < 3).then(|| {
+        (status.copies < 3 || machine_status.monitor == Some(true) && monitors < 3).then(|| {
             risk(
                 "replicated volumes stop, because a copy or a monitor is already missing",
                 "see `skiff storage status`",

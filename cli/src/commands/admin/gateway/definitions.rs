@@ -55,9 +55,10 @@ fn any() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
-fn reference(group: &str, kind: &str, more: &[(&str, Value)]) -> Value {
-    let own = [("group", or(name(), group)), ("kind", or(name(), kind)), ("namespace", text(63)), ("name!", name())];
-    object(&[&own, more].concat())
+fn reference(group: &str, kind: &str, extra_fields: &[(&str, Value)]) -> Value {
+    let common_fields =
+        [("group", or(name(), group)), ("kind", or(name(), kind)), ("namespace", text(63)), ("name!", name())];
+    object(&[&common_fields, extra_fields].concat())
 }
 
 fn namespaces(from: &str, default: &str) -> Value {
@@ -162,8 +163,9 @@ fn filters(is_http: bool) -> Value {
     fields.extend([("requestMirror", mirror()), ("extensionRef", any())]);
 
     if is_http {
-        let how = one_of("ReplaceFullPath ReplacePrefixMatch");
-        let path = object(&[("type!", how), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
+        let modifier_type = one_of("ReplaceFullPath ReplacePrefixMatch");
+        let path =
+            object(&[("type!", modifier_type), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
         let status = json!({"type": "integer", "enum": [301, 302, 303, 307, 308], "default": 302});
         let to = [
             ("hostname", host(false)),
@@ -185,12 +187,12 @@ fn values() -> Value {
     by_name(16, object(&[exact(), ("name!", text(256)), ("value!", text(4096))]))
 }
 
-fn rules(filters: Option<Value>, more: &[(&str, Value)]) -> Value {
+fn rules(filters: Option<Value>, extra_fields: &[(&str, Value)]) -> Value {
     let filters = filters.map(|filters| ("filters", filters));
     let share =
         [("port", port()), ("weight", json!({"type": "integer", "minimum": 0, "maximum": 1_000_000, "default": 1}))];
     let backends = list(16, reference("", "Service", &[&share, filters.as_slice()].concat()));
-    list(16, object(&[&[("name", name()), ("backendRefs", backends)], filters.as_slice(), more].concat()))
+    list(16, object(&[&[("name", name()), ("backendRefs", backends)], filters.as_slice(), extra_fields].concat()))
 }
 
 fn http_rules() -> Value {
@@ -208,13 +210,13 @@ fn http_rules() -> Value {
     ]);
 
     let time = with(name(), "pattern", "^([0-9]{1,5}(h|m|s|ms)){1,4}$");
-    let more = [
+    let extra_fields = [
         ("matches", or(list(64, when), json!([{"path": root}]))),
         ("timeouts", object(&[("request", time.clone()), ("backendRequest", time)])),
         ("retry", any()),
         ("sessionPersistence", any()),
     ];
-    or(rules(Some(filters(true)), &more), json!([{"matches": [{"path": root}]}]))
+    or(rules(Some(filters(true)), &extra_fields), json!([{"matches": [{"path": root}]}]))
 }
 
 fn grpc_rules() -> Value {

@@ -31,10 +31,14 @@ impl ImageArgs {
         }
 
         ensure!(nix::unistd::geteuid().is_root(), "building Ceph's image needs root; use sudo, or {ALTERNATIVE}");
-        let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let local_arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         for node in meta::list_at(&api.get("/api/v1/nodes").await?, &["items"]) {
-            let theirs = meta::label(node, "kubernetes.io/arch").unwrap_or(own);
-            ensure!(theirs == own, "this machine is {own}, and node {} is {theirs}; {ALTERNATIVE}", meta::name(node));
+            let node_arch = meta::label(node, "kubernetes.io/arch").unwrap_or(local_arch);
+            ensure!(
+                node_arch == local_arch,
+                "this machine is {local_arch}, and node {} is {node_arch}; {ALTERNATIVE}",
+                meta::name(node)
+            );
         }
 
         build(wait, is_update).await

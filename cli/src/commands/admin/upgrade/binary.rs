@@ -15,17 +15,17 @@ pub struct Binary {
 
 /// Reads one file per architecture. Each must have one of `checksums`, if there are any.
 pub fn read_all(paths: &[PathBuf], checksums: &[String]) -> anyhow::Result<Vec<Binary>> {
-    let mut all: Vec<Binary> = Vec::new();
+    let mut binaries: Vec<Binary> = Vec::new();
     for path in paths {
         let binary = read(path, checksums).with_context(|| format!("cannot use {}", path.display()))?;
-        if let Some(other) = all.iter().find(|other| other.architecture == binary.architecture) {
+        if let Some(other) = binaries.iter().find(|other| other.architecture == binary.architecture) {
             let first = other.path.display();
             let second = path.display();
             bail!("{first} and {second} are both for {}; give one file per architecture", binary.architecture);
         }
-        all.push(binary);
+        binaries.push(binary);
     }
-    Ok(all)
+    Ok(binaries)
 }
 
 fn read(path: &Path, checksums: &[String]) -> anyhow::Result<Binary> {

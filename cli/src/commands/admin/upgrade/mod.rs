@@ -141,11 +141,11 @@ async fn survey<'a>(
     options: &Options,
 ) -> anyhow::Result<Vec<Target<'a>>> {
     let _step = options.progress.step("checking the servers and nodes");
-    let mut all = wait_healthy(servers.to_vec(), PREFLIGHT_TIMEOUT).await?;
+    let mut statuses = wait_healthy(servers.to_vec(), PREFLIGHT_TIMEOUT).await?;
 
     let nodes = api.get("/api/v1/nodes").await?;
     let mut names: Vec<&str> = meta::list_at(&nodes, &["items"]).iter().map(meta::name).collect();
-    names.retain(|name| !all.iter().any(|(server, status)| server.name == *name && status.has_agent));
+    names.retain(|name| !statuses.iter().any(|(server, status)| server.name == *name && status.has_agent));
     if let Some(name) = options.skip.iter().find(|name| !names.contains(&name.as_str())) {
         bail!("--skip {name}: there is no such node, or it is a server; `skiff member rm` removes a lost server");
     }
@@ -153,8 +153,8 @@ async fn survey<'a>(
 
     let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), is_server: false });
     let nodes = wait_healthy(nodes.collect(), PREFLIGHT_TIMEOUT).await;
-    all.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
-    all.sort_by_key(|(machine, status)| order(machine, status));
+    statuses.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
+    statuses.sort_by_key(|(machine, status)| order(machine, status));
 
     let target = |(machine, status): (Machine, MachineStatus)| {
         if let Some(blocker) = &status.blocker {
@@ -162,11 +162,11 @@ async fn survey<'a>(
         }
 
         let binary = binaries.iter().find(|binary| binary.architecture == status.architecture).with_context(|| {
-            let given: Vec<_> = binaries.iter().map(|binary| binary.architecture).collect();
+            let architectures: Vec<_> = binaries.iter().map(|binary| binary.architecture).collect();
             format!(
                 "{machine} needs a binary for {}, not {}; add it with --binary",
                 status.architecture,
-                given.join(" or ")
+                architectures.join(" or ")
             )
         })?;
 
@@ -174,7 +174,7 @@ async fn survey<'a>(
         ensure!(!is_foreign, "{machine} runs another binary on trial; resume that upgrade, or wait for its timeout");
         Ok(Target { machine, status, binary })
     };
-    all.into_iter().map(target).collect()
+    statuses.into_iter().map(target).collect()
 }
 
 fn plan(targets: &[Target]) -> String {

@@ -60,7 +60,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if options.trash {
         let mut entries = volumes::trash(&api, &view).await;
         entries.retain(|(_, entry)| is_shown(&entry.volume.namespace));
-        let as_json = |(node, entry): &(String, TrashEntry)| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deleted(entry), "reason": entry.reason});
+        let as_json = |(node, entry): &(String, TrashEntry)| json!({"id": entry.id, "claim": entry.volume.to_string(), "node": node, "deleted": deletion_time(entry), "reason": entry.reason});
         return options.output.print(&Vec::from_iter(entries.iter().map(as_json)), || trash_table(&entries));
     }
 
@@ -74,7 +74,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         let is_foreign = |name: &str| stored.is_none() && view.persistent_volumes.get(&Key::new("", name)).is_some();
         let volume = volume_name(claim).filter(|name| !is_foreign(name));
         let local = stored.and_then(|stored| LocalVolume::of(stored));
-        let replicated = stored.is_some_and(|stored| image_of(stored).is_some());
+        let is_replicated = stored.is_some_and(|stored| image_of(stored).is_some());
 
         let restoring = stored.filter(|stored| is_restoring(stored));
         let restoring = restoring.map(|_| "restoring; if `skiff backup restore` was interrupted, repeat it".into());
@@ -89,9 +89,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         rows.push(Row {
             claim: key.to_string(),
             volume,
-            replicated,
+            replicated: is_replicated,
             node: local.map(|local| local.node),
-            used_bytes: if replicated { mounted.get(key).copied() } else { used.map(|used| used.bytes) },
+            used_bytes: if is_replicated { mounted.get(key).copied() } else { used.map(|used| used.bytes) },
             last_backup: volume.and_then(|name| backups.last_good_copy(name)),
             size: claim.status.as_ref().and_then(|status| Some(&*status.capacity.as_ref()?.get("storage")?.0)),
             status: moving.and_then(describe).or(restoring).or(phase).unwrap_or_default(),
@@ -179,13 +179,13 @@ fn cells(row: &Row<'_>) -> [String; 6] {
     ]
 }
 
-fn deleted(entry: &TrashEntry) -> String {
+fn deletion_time(entry: &TrashEntry) -> String {
     format!("{:.0}", Timestamp::from_millisecond(entry.deleted_unix_ms).unwrap_or_default())
 }
 
 pub fn trash_table(entries: &[(String, TrashEntry)]) -> String {
     let cells = |(node, entry): &(String, TrashEntry)| {
-        [entry.id.clone(), entry.volume.to_string(), node.clone(), deleted(entry), entry.reason.clone()]
+        [entry.id.clone(), entry.volume.to_string(), node.clone(), deletion_time(entry), entry.reason.clone()]
     };
     table(["ID", "CLAIM", "NODE", "DELETED", "REASON"], entries.iter().map(cells))
 }

@@ -37,7 +37,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     entries.retain(|(_, entry)| Key::new(&entry.volume.namespace, &entry.volume.claim) == deleted);
     entries.retain(|(_, entry)| options.id.as_ref().map_or(entry.reason == TrashEntry::DELETED, |id| *id == entry.id));
     let (node, entry) = match &entries[..] {
-        [only] => only,
+        [single] => single,
         [] => bail!("the trash has no such copy of {deleted}; see `skiff volume ls --trash` and `skiff backup list`"),
         _ => bail!(
             "the trash has several copies of {deleted}; choose one with --id:\n{}",

@@ -19,8 +19,12 @@ const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub async fn prepare(api: &Api, view: &View, claim: &Claim<'_>) -> anyhow::Result<()> {
     match &claim.action {
         ClaimAction::Keep => {}
-        ClaimAction::LeaveUnbound => drop(bind(api, claim, "").await?),
-        ClaimAction::Wait(volume) => drop(bind(api, claim, volume).await?),
+        ClaimAction::LeaveUnbound => {
+            bind(api, claim, "").await?;
+        }
+        ClaimAction::Wait(volume) => {
+            bind(api, claim, volume).await?;
+        }
         ClaimAction::Rebind(volume) => {
             let patch = json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}});
             let released = api.patch(&format!("{VOLUMES}/{volume}"), MERGE_PATCH, &patch).await;

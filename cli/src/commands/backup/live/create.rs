@@ -43,7 +43,9 @@ pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
             false => create(api, saved, saved.to_create()).await,
         };
         match found {
-            Ok(object) => drop(uids.insert(meta::uid(&saved.object), meta::uid(&object).into())),
+            Ok(object) => {
+                uids.insert(meta::uid(&saved.object), meta::uid(&object).into());
+            }
             Err(error) => failures.push(format!("\n  {error:#}")),
         }
     }

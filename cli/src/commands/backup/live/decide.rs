@@ -118,8 +118,8 @@ impl<'a> Situation<'a> {
     fn local_node<'n>(&'n self, copy: &'n Volume) -> anyhow::Result<&'n str> {
         if self.to.is_none() && copy.is_replicated() {
             let ready: Vec<_> = self.view.nodes.iter().filter(|(key, _)| is_up(self.view, &key.name)).collect();
-            let [(only, _)] = ready[..] else { bail!("it becomes a local-path volume; choose its node with --to") };
-            return Ok(&only.name);
+            let [(node, _)] = ready[..] else { bail!("it becomes a local-path volume; choose its node with --to") };
+            return Ok(&node.name);
         }
 
         let node = self.to.unwrap_or(&copy.node);

@@ -124,7 +124,12 @@ pub async fn hold(api: &Api, restore: &Restore) -> anyhow::Result<PersistentVolu
 
 /// Whether a restore has begun to write to a volume, whose data is then not worth keeping.
 pub fn is_incomplete(volume: &PersistentVolume) -> bool {
-    volume.metadata.annotations.as_ref().and_then(|all| all.get(RESTORING)).is_some_and(|state| state == INCOMPLETE)
+    volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(RESTORING))
+        .is_some_and(|state| state == INCOMPLETE)
 }
 
 pub async fn release(api: &Api, restores: Vec<&Restore>) -> anyhow::Result<()> {

@@ -98,7 +98,9 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
     if volumes.is_empty() {
         warn_of_other_data(&backup, &api.namespace, args.name.is_some());
     }
-    plan.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in &plan.warnings {
+        eprintln!("warning: {warning}");
+    }
     if args.dry_run {
         return Ok(());
     }
@@ -118,8 +120,8 @@ pub async fn run(args: &LiveArgs, volumes: &[String], source: &SourceArgs) -> an
 
 /// Names the data of a namespace that its restore leaves alone.
 fn warn_of_other_data(backup: &Backup, namespace: &str, is_renamed: bool) {
-    let own = backup.summary.unsupported.iter().filter(|name| name.split([':', '/']).next() == Some(namespace));
-    super::coverage::print(own.map(|name| format!("{name}; restore it with its own tool")));
+    let unsupported = backup.summary.unsupported.iter().filter(|name| name.split([':', '/']).next() == Some(namespace));
+    super::coverage::print(unsupported.map(|name| format!("{name}; restore it with its own tool")));
 
     for (folder, _) in super::folders::of(backup).filter(|(folder, _)| is_renamed && folder.namespace == namespace) {
         eprintln!("warning: the folder {folder} is not copied, so the pods of both namespaces will write to it");
@@ -155,9 +157,12 @@ fn select_namespace(dir: &Path, namespace: &str, name: Option<&str>) -> anyhow::
     objects.retain(Saved::is_worth_restoring);
     objects.sort_by_key(Saved::order);
     if let Some(name) = name {
-        let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let is_valid =
+            |character: char| character.is_ascii_lowercase() || character.is_ascii_digit() || character == '-';
         ensure!(!name.is_empty() && name.chars().all(is_valid), "--name {name:?} is not the name of a namespace");
-        objects.iter_mut().for_each(|object| object.move_to(name));
+        for object in &mut objects {
+            object.move_to(name);
+        }
     }
     Ok(objects)
 }

@@ -61,7 +61,9 @@ impl<'a> Planner<'a> {
                 Some(live) if meta::is_being_deleted(live) => {
                     bail!("the {saved} is being deleted; wait until it is gone, or choose another --name")
                 }
-                Some(live) => drop(plan.existing.insert(meta::uid(&saved.object), meta::uid(live).into())),
+                Some(live) => {
+                    plan.existing.insert(meta::uid(&saved.object), meta::uid(live).into());
+                }
                 None => plan.missing.push(saved),
             }
 

@@ -87,7 +87,9 @@ fn items<'v>(object: &'v mut Value, pointer: &str) -> impl Iterator<Item = &'v m
 
 /// Lets the cluster choose a Service's node ports and addresses.
 pub fn release_ports_and_addresses(service: &mut Value) {
-    items(service, "/spec/ports").for_each(|port| remove(port, "", |name| name == "nodePort"));
+    for port in items(service, "/spec/ports") {
+        remove(port, "", |name| name == "nodePort");
+    }
 
     let is_headless = service["spec"]["clusterIP"] == "None";
     remove(service, "/spec", |name| name == "healthCheckNodePort" || name.starts_with("clusterIP") && !is_headless);
@@ -213,9 +215,11 @@ impl Saved {
                 }
             }
             ("rbac.authorization.k8s.io", "rolebindings") => {
-                let own = items(&mut new, "/subjects")
+                let local_subjects = items(&mut new, "/subjects")
                     .filter(|subject| subject["namespace"] == meta::namespace(&self.object));
-                own.for_each(|subject| subject["namespace"] = json!(self.key.namespace));
+                for subject in local_subjects {
+                    subject["namespace"] = json!(self.key.namespace);
+                }
             }
             _ => {}
         }

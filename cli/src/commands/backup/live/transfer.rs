@@ -30,7 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn by_node<'r>(restores: impl Iterator<Item = &'r Restore>) -> BTreeMap<&'r str, Vec<&'r Restore>> {
     let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    restores.for_each(|restore| nodes.entry(restore.node.as_str()).or_default().push(restore));
+    for restore in restores {
+        nodes.entry(restore.node.as_str()).or_default().push(restore);
+    }
     nodes
 }
 
@@ -78,7 +80,9 @@ pub async fn upload(api: &Api, data: &Data<'_>, restore: &Restore) -> anyhow::Re
     }
 
     let step = data.source.progress.step(format!("sending {volume} to node {node}"));
-    restore.copy.snapshot.iter().for_each(|snapshot| step.bytes().set_length(snapshot.bytes));
+    if let Some(snapshot) = &restore.copy.snapshot {
+        step.bytes().set_length(snapshot.bytes);
+    }
     let tree = data.volume(&restore.copy).await?;
 
     let (reader, writer) = tokio::io::duplex(2 * BUFFER_BYTES);

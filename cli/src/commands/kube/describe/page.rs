@@ -25,24 +25,24 @@ pub fn format_value(value: &Value) -> String {
 }
 
 /// Keeps all lines of a value in its column, so that none looks like a field.
-fn indented(value: &str) -> String {
+fn indent(value: &str) -> String {
     value.trim_end().replace('\n', &format!("\n{:NAMES_WIDTH$}   ", ""))
 }
 
 /// Converts `hostPath` to `Host Path`. Other keys, such as `ca.crt`, are unchanged.
 fn title(field: &str) -> String {
-    if !field.chars().all(|c| c.is_ascii_alphanumeric()) {
+    if !field.chars().all(|character| character.is_ascii_alphanumeric()) {
         return field.to_owned();
     }
     let mut out = String::new();
-    for (index, c) in field.char_indices() {
+    for (index, character) in field.char_indices() {
         if index == 0 {
-            out.extend(c.to_uppercase());
+            out.extend(character.to_uppercase());
         } else {
-            if c.is_uppercase() && out.chars().last().is_some_and(char::is_lowercase) {
+            if character.is_uppercase() && out.chars().last().is_some_and(char::is_lowercase) {
                 out.push(' ');
             }
-            out.push(c);
+            out.push(character);
         }
     }
     out
@@ -56,7 +56,7 @@ impl Page {
     /// Writes a name and its value, indented by `depth` levels.
     pub fn line(&mut self, depth: usize, name: &str, value: &str) {
         let label = format!("{}{}:", "  ".repeat(depth), name.one_line());
-        let _ = writeln!(self.text, "{label:<NAMES_WIDTH$} {}", indented(value));
+        let _ = writeln!(self.text, "{label:<NAMES_WIDTH$} {}", indent(value));
     }
 
     /// Writes a section heading.
@@ -66,12 +66,16 @@ impl Page {
 
     /// Writes a map as `a=b` lines.
     pub fn pairs(&mut self, depth: usize, name: &str, map: &Value) {
-        let pairs: Vec<String> =
-            map.as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", format_value(v))).collect();
+        let pairs: Vec<String> = map
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| format!("{key}={}", format_value(value)))
+            .collect();
         let mut pairs = pairs.iter();
         self.line(depth, name, pairs.next().map_or("<none>", String::as_str));
         for pair in pairs {
-            let _ = writeln!(self.text, "{:NAMES_WIDTH$} {}", "", indented(pair));
+            let _ = writeln!(self.text, "{:NAMES_WIDTH$} {}", "", indent(pair));
         }
     }
 
@@ -99,7 +103,9 @@ impl Page {
             self.line(0, "Terminating since", &format_value(&metadata["deletionTimestamp"]));
         }
 
-        for owner in metadata["ownerReferences"].as_array().into_iter().flatten().filter(|o| o["controller"] == true) {
+        for owner in
+            metadata["ownerReferences"].as_array().into_iter().flatten().filter(|owner| owner["controller"] == true)
+        {
             self.line(
                 0,
                 "Controlled By",
@@ -125,7 +131,7 @@ impl Page {
                     self.field(depth + 1, &title(inner), value);
                 }
             }
-            Value::Array(list) if list.iter().any(|v| v.is_object() || v.is_array()) => {
+            Value::Array(list) if list.iter().any(|item| item.is_object() || item.is_array()) => {
                 self.section(depth, name);
                 for (index, value) in list.iter().enumerate() {
                     self.field(depth + 1, &format!("[{index}]"), value);
@@ -143,11 +149,11 @@ impl Page {
     }
 
     pub fn conditions(&mut self, conditions: &Value) {
-        let Some(list) = conditions.as_array().filter(|l| !l.is_empty()) else { return };
+        let Some(list) = conditions.as_array().filter(|list| !list.is_empty()) else { return };
         self.section(0, "Conditions");
         let row = |condition: &Value| {
             ["type", "status", "reason", "message"]
-                .map(|f| condition[f].as_str().unwrap_or_default().to_owned())
+                .map(|field| condition[field].as_str().unwrap_or_default().to_owned())
                 .to_vec()
         };
         self.table(&["Type", "Status", "Reason", "Message"], &list.iter().map(row).collect::<Vec<_>>());

@@ -9,7 +9,9 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// `Running`, `Waiting (CrashLoopBackOff)`, `Terminated (Error, exit code 1)`.
 fn state(state: &Value) -> String {
-    let Some((name, inner)) = state.as_object().and_then(|o| o.iter().next()) else { return "Waiting".into() };
+    let Some((name, inner)) = state.as_object().and_then(|fields| fields.iter().next()) else {
+        return "Waiting".into();
+    };
     let reason = inner["reason"].as_str().unwrap_or_default();
     match name.as_str() {
         "running" => format!("Running since {}", format_value(&inner["startedAt"])),
@@ -40,7 +42,7 @@ fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
     if let Some(status) = status {
         page.line(2, "Container ID", &format_value(&status["containerID"]));
         page.line(2, "State", &state(&status["state"]));
-        if status["lastState"].as_object().is_some_and(|s| !s.is_empty()) {
+        if status["lastState"].as_object().is_some_and(|last_state| !last_state.is_empty()) {
             page.line(2, "Last State", &state(&status["lastState"]));
         }
         page.line(2, "Ready", &format_value(&status["ready"]));
@@ -83,15 +85,19 @@ fn containers(page: &mut Page, spec: &Value, status: &Value) {
             continue;
         }
         page.section(0, title);
-        for own in list(&spec[field]) {
-            container(page, own, list(&status[statuses]).find(|s| s["name"] == own["name"]));
+        for container_spec in list(&spec[field]) {
+            container(
+                page,
+                container_spec,
+                list(&status[statuses]).find(|entry| entry["name"] == container_spec["name"]),
+            );
         }
     }
 }
 
 fn volumes(page: &mut Page, spec: &Value) {
     for volume in list(&spec["volumes"]) {
-        let source = volume.as_object().into_iter().flatten().find(|(k, _)| *k != "name");
+        let source = volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name");
         let source = source.map_or_else(|| "<none>".into(), |(kind, value)| format!("{kind} {value}"));
         page.line(0, "Volume", &format!("{}: {source}", format_value(&volume["name"])));
     }
@@ -126,7 +132,7 @@ pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
     let spec = &node["spec"];
     let status = &node["status"];
     for taint in list(&spec["taints"]) {
-        let value = taint["value"].as_str().map(|v| format!("={v}")).unwrap_or_default();
+        let value = taint["value"].as_str().map(|value| format!("={value}")).unwrap_or_default();
         page.line(0, "Taint", &format!("{}{value}:{}", format_value(&taint["key"]), format_value(&taint["effect"])));
     }
     page.line(0, "Unschedulable", if spec["unschedulable"] == true { "true" } else { "false" });
@@ -205,12 +211,12 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
         page.line(0, "Port", &text);
     }
 
-    let ready = |e: &&Value| e["conditions"]["ready"] != false;
+    let ready = |endpoint: &&Value| endpoint["conditions"]["ready"] != false;
     let addresses: Vec<String> = slices
         .iter()
-        .flat_map(|s| list(&s["endpoints"]))
+        .flat_map(|slice| list(&slice["endpoints"]))
         .filter(ready)
-        .flat_map(|e| list(&e["addresses"]))
+        .flat_map(|endpoint| list(&endpoint["addresses"]))
         .map(format_value)
         .collect();
     page.line(0, "Endpoints", if addresses.is_empty() { "<none>".into() } else { addresses.join(", ") }.as_str());
@@ -223,7 +229,7 @@ pub fn secret(page: &mut Page, secret: &Value) {
     page.section(0, "Data");
     for (key, value) in secret["data"].as_object().into_iter().flatten() {
         let encoded = value.as_str().unwrap_or_default();
-        let padding = encoded.bytes().rev().take_while(|b| *b == b'=').count();
+        let padding = encoded.bytes().rev().take_while(|byte| *byte == b'=').count();
         page.line(1, key, &format!("{} bytes", (encoded.len() / 4 * 3).saturating_sub(padding.min(2))));
     }
 }

@@ -103,8 +103,9 @@ impl Waiter<'_> {
             lists.round.clear();
             lists.reads_events = begun.elapsed() >= SETTLE_TIME;
             // What has started stays started.
-            let all = goals.iter().zip(&mut states);
-            let pending: Vec<_> = all.filter(|((_, goal), state)| !state.is_done || *goal != Goal::Started).collect();
+            let tracked = goals.iter().zip(&mut states);
+            let pending: Vec<_> =
+                tracked.filter(|((_, goal), state)| !state.is_done || *goal != Goal::Started).collect();
             lists.query = self.query(pending.iter().map(|((target, _), _)| target.name.as_str()).collect());
 
             let round = async {

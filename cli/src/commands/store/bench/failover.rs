@@ -29,9 +29,9 @@ pub struct ThreeMemberCluster {
 
 impl ThreeMemberCluster {
     pub fn start(make: &ServerKind, dir: &Path) -> anyhow::Result<ThreeMemberCluster> {
-        let all: Vec<Member> = members(make, 3, dir)?;
+        let cluster: Vec<Member> = members(make, 3, dir)?;
         let mut servers = Vec::new();
-        for member in &all {
+        for member in &cluster {
             member.clear();
             servers.push(member.launch()?);
         }
@@ -51,15 +51,18 @@ impl ThreeMemberCluster {
                 let response = ConnectionPool::new(&server.endpoint, 1)?.call_blocking(STATUS, &[])?;
                 Ok(pb::StatusResponse::decode(&response[..])?)
             };
-            let all: Vec<_> = self.servers.iter().filter_map(|server| status(server).ok()).collect();
+            let statuses: Vec<_> = self.servers.iter().filter_map(|server| status(server).ok()).collect();
 
-            let leader = all.first().map_or(0, |status| status.leader);
-            let agree = all.iter().all(|status| status.leader == leader && status.raft_index == all[0].raft_index);
-            let at = all.iter().position(|status| status.header.as_ref().is_some_and(|h| h.member_id == leader));
+            let leader = statuses.first().map_or(0, |status| status.leader);
+            let do_agree =
+                statuses.iter().all(|status| status.leader == leader && status.raft_index == statuses[0].raft_index);
+            let at = statuses
+                .iter()
+                .position(|status| status.header.as_ref().is_some_and(|header| header.member_id == leader));
             if let Some(at) = at
-                && agree
+                && do_agree
                 && leader != 0
-                && all.len() == 3
+                && statuses.len() == 3
             {
                 return Ok(at);
             }
@@ -151,7 +154,7 @@ impl ThreeMemberCluster {
 }
 
 /// Formats outage percentiles.
-pub fn line(server: &str, what: &str, outages: &[f64]) -> anyhow::Result<String> {
+pub fn line(server: &str, fault: &str, outages: &[f64]) -> anyhow::Result<String> {
     let last = outages.len().checked_sub(1).context("no outages")?;
     let at = |share: f64| outages[(last as f64 * share).round() as usize];
     let p50 = at(0.5);
@@ -159,6 +162,6 @@ pub fn line(server: &str, what: &str, outages: &[f64]) -> anyhow::Result<String>
     let longest = at(1.0);
     let rounds = outages.len();
     Ok(format!(
-        "{server:8} leader {what}, {rounds} times: next write after p50 {p50:.0} ms, p99 {p99:.0} ms, longest {longest:.0} ms"
+        "{server:8} leader {fault}, {rounds} times: next write after p50 {p50:.0} ms, p99 {p99:.0} ms, longest {longest:.0} ms"
     ))
 }

@@ -115,7 +115,7 @@ struct PutLatencies {
 fn longest_put(server: &Server, value_bytes: usize, time: Option<Duration>) -> anyhow::Result<PutLatencies> {
     let mut target = BenchTarget::new(&server.endpoint, 2, value_bytes)?;
     let mut put = RequestTemplate::put("bench/", value_bytes, 0);
-    let mut stream_ended = time.is_some();
+    let mut has_stream_ended = time.is_some();
     if time.is_none() {
         let connection = &mut target.pool.connections[1];
         let stream = connection.open(SNAPSHOT, STREAM);
@@ -134,13 +134,13 @@ fn longest_put(server: &Server, value_bytes: usize, time: Option<Duration>) -> a
         ensure!(begin.elapsed() < WAIT_MAX, "the snapshot took longer than {} s", WAIT_MAX.as_secs());
         for (_, call) in done.drain(..) {
             if call.tag == STREAM {
-                stream_ended = true;
+                has_stream_ended = true;
                 continue;
             }
             ensure!(call.response.is_some(), "the server rejected a put");
             latencies.push(sent.elapsed().as_secs_f64() * 1e3);
 
-            if stream_ended && time.is_none_or(|time| begin.elapsed() >= time) {
+            if has_stream_ended && time.is_none_or(|time| begin.elapsed() >= time) {
                 latencies.sort_by(f64::total_cmp);
                 let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
                 let seconds = begin.elapsed().as_secs_f64();

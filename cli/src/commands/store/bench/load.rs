@@ -59,15 +59,15 @@ struct Client {
 impl Workload {
     pub fn name(&self) -> String {
         match self {
-            Workload::Floor(n) => format!("floor c={n}"),
-            Workload::Put(n) => format!("put c={n}"),
-            Workload::Get(n) => format!("get c={n}"),
-            Workload::GetSerializable(n) => format!("get-serial c={n}"),
-            Workload::Range(n) => format!("range-1000 c={n}"),
-            Workload::Txn(n) => format!("txn c={n}"),
-            Workload::Mixed(n) => format!("mixed c={n}"),
-            Workload::LeaseChurn(n) => format!("lease-churn c={n}"),
-            Workload::Watch(n, in_flight) => format!("watch w={n} p={in_flight}"),
+            Workload::Floor(clients) => format!("floor c={clients}"),
+            Workload::Put(clients) => format!("put c={clients}"),
+            Workload::Get(clients) => format!("get c={clients}"),
+            Workload::GetSerializable(clients) => format!("get-serial c={clients}"),
+            Workload::Range(clients) => format!("range-1000 c={clients}"),
+            Workload::Txn(clients) => format!("txn c={clients}"),
+            Workload::Mixed(clients) => format!("mixed c={clients}"),
+            Workload::LeaseChurn(clients) => format!("lease-churn c={clients}"),
+            Workload::Watch(watchers, in_flight) => format!("watch w={watchers} p={in_flight}"),
         }
     }
 
@@ -109,7 +109,7 @@ impl Workload {
                     .response
                     .with_context(|| format!("the server returned an error for a call of {}", self.name()))?;
                 let client = &mut clients[completed.tag];
-                if requests.completed(client, &response)? {
+                if requests.handle_response(client, &response)? {
                     latencies.push((now - client.begun).as_micros() as u32);
                     if now >= begin + time {
                         running -= 1;
@@ -169,7 +169,7 @@ impl Requests {
     }
 
     /// Handles a response. Returns whether the client's operation is complete.
-    fn completed(&self, client: &mut Client, response: &[u8]) -> anyhow::Result<bool> {
+    fn handle_response(&self, client: &mut Client, response: &[u8]) -> anyhow::Result<bool> {
         match self.load {
             Workload::LeaseChurn(_) => {
                 if client.step == 0 {

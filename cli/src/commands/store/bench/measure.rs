@@ -30,7 +30,7 @@ pub struct CpuMeter<'s> {
 /// Returns this thread's CPU time; the load generator is single-threaded.
 fn own_us() -> f64 {
     getrusage(UsageWho::RUSAGE_THREAD).map_or(0.0, |usage| {
-        let us = |t: nix::sys::time::TimeVal| t.tv_sec() as f64 * 1e6 + t.tv_usec() as f64;
+        let us = |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e6 + time.tv_usec() as f64;
         us(usage.user_time()) + us(usage.system_time())
     })
 }
@@ -47,7 +47,7 @@ impl CpuMeter<'_> {
             server,
             pid: server.map(Server::pid),
             syncs: server.and_then(Server::syncs),
-            cpu_us: server.and_then(|s| cpu_us(s.pid())),
+            cpu_us: server.and_then(|server| cpu_us(server.pid())),
             load_us: own_us(),
         }
     }
@@ -88,7 +88,7 @@ impl LoadResult {
         "server   load                     ops/s     p50 us     p99 us   server CPU us/op  load CPU us/op  ops/sync";
 
     pub fn line(&self, server: &str) -> String {
-        let number = |n: Option<f64>| n.map_or("-".into(), |n| format!("{n:.1}"));
+        let number = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.1}"));
         let LoadResult { name, per_second, p50_us, p99_us, load_us, .. } = self;
         let cpu = number(self.cpu_us);
         let syncs = number(self.per_sync);
@@ -96,9 +96,11 @@ impl LoadResult {
     }
 
     pub fn ratio(&self, other: &LoadResult) -> String {
-        let times = |a: f64, b: f64| if b > 0.0 { format!("{:.2}x", a / b) } else { "-".into() };
+        let times = |numerator: f64, denominator: f64| {
+            if denominator > 0.0 { format!("{:.2}x", numerator / denominator) } else { "-".into() }
+        };
         let cpu = match (self.cpu_us, other.cpu_us) {
-            (Some(a), Some(b)) => times(a, b),
+            (Some(numerator), Some(denominator)) => times(numerator, denominator),
             _ => "-".into(),
         };
         let per_second = times(self.per_second, other.per_second);

@@ -90,7 +90,7 @@ enum Benchmark {
 
 impl BenchArgs {
     fn loads(&self) -> Vec<Workload> {
-        let all = [Workload::Floor(1), Workload::Floor(64), Workload::Floor(256)]
+        let workloads = [Workload::Floor(1), Workload::Floor(64), Workload::Floor(256)]
             .into_iter()
             .chain([1, 64, 256, 1000].map(Workload::Put))
             .chain([1, 64, 256].map(Workload::Get))
@@ -103,8 +103,9 @@ impl BenchArgs {
                 Workload::LeaseChurn(64),
             ])
             .chain([1, 16].map(|in_flight| Workload::Watch(self.watchers as usize, in_flight)));
-        let wanted = |load: &Workload| self.only.is_empty() || self.only.iter().any(|o| load.name().contains(o));
-        all.filter(wanted).collect()
+        let wanted =
+            |load: &Workload| self.only.is_empty() || self.only.iter().any(|filter| load.name().contains(filter));
+        workloads.filter(wanted).collect()
     }
 
     fn value_bytes(&self) -> usize {
@@ -164,14 +165,14 @@ fn compare(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
 
 /// Measures each server, and prints the ratio if there are two.
 fn side_by_side<S: Named>(servers: &[S], measure: impl Fn(&S) -> anyhow::Result<LoadResult>) -> anyhow::Result<()> {
-    let mut both = Vec::new();
+    let mut results = Vec::new();
     for server in servers {
         let measured = measure(server)?;
         println!("{}", measured.line(server.name()));
-        both.push(measured);
+        results.push(measured);
     }
-    if let [ours, theirs] = &both[..] {
-        println!("{}", ours.ratio(theirs));
+    if let [skiff, etcd] = &results[..] {
+        println!("{}", skiff.ratio(etcd));
     }
     Ok(())
 }
@@ -208,9 +209,9 @@ fn trios(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
 
 fn fail_over(make: &ServerKind, dir: &Path, rounds: usize) -> anyhow::Result<()> {
     let mut trio = ThreeMemberCluster::start(make, dir)?;
-    for (signal, what) in [(Signal::SIGKILL, "killed"), (Signal::SIGSTOP, "frozen")] {
+    for (signal, fault) in [(Signal::SIGKILL, "killed"), (Signal::SIGSTOP, "frozen")] {
         let outages = trio.outages(signal, rounds)?;
-        println!("{}", failover::line(trio.name(), what, &outages)?);
+        println!("{}", failover::line(trio.name(), fault, &outages)?);
     }
     Ok(())
 }

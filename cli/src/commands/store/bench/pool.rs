@@ -42,11 +42,11 @@ impl ConnectionPool {
         let wait = PollTimeout::try_from(wait).unwrap_or(PollTimeout::MAX);
         match poll(&mut fds, wait) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
-            Err(e) => return Err(e).context("waiting for the server"),
+            Err(error) => return Err(error).context("waiting for the server"),
         }
 
         let ready: Vec<_> =
-            fds.iter().map(|fd| fd.revents().is_some_and(|e| e.intersects(!PollFlags::POLLOUT))).collect();
+            fds.iter().map(|fd| fd.revents().is_some_and(|events| events.intersects(!PollFlags::POLLOUT))).collect();
         let mut responses = Vec::new();
         for (i, _) in ready.into_iter().enumerate().filter(|(_, ready)| *ready) {
             self.connections[i].receive(&mut self.scratch, &mut responses, message)?;

@@ -81,8 +81,8 @@ impl Member {
                 command.arg(format!("--listen-client=127.0.0.1:{client}"));
                 command.arg(format!("--listen-peer=127.0.0.1:{peer}"));
                 if cluster.len() > 1 {
-                    let all: Vec<_> = cluster.iter().map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
-                    command.arg("--initial-cluster").arg(all.join(","));
+                    let peers: Vec<_> = cluster.iter().map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
+                    command.arg("--initial-cluster").arg(peers.join(","));
                 }
                 command
             }
@@ -94,9 +94,9 @@ impl Member {
                 command.arg("--data-dir").arg(dir).args(["--quota-backend-bytes", "8589934592", "--name", name]);
                 command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
                 command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-                let all: Vec<_> =
+                let peers: Vec<_> =
                     cluster.iter().map(|(name, port)| format!("{name}=http://127.0.0.1:{port}")).collect();
-                command.args(["--initial-cluster", &all.join(","), "--log-level", "error"]);
+                command.args(["--initial-cluster", &peers.join(","), "--log-level", "error"]);
                 command
             }
         })
@@ -163,8 +163,8 @@ impl Server {
             self.started.take().context("only a server that the benchmark started can be restarted")?;
         process.kill()?;
         process.wait()?;
-        let again = member.launch()?;
-        *self = again;
+        let relaunched = member.launch()?;
+        *self = relaunched;
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl Server {
         let text = http_get(&self.endpoint, "/metrics").ok()?;
         let names = ["skiff_store_syncs_total ", "etcd_disk_wal_fsync_duration_seconds_count "];
         let value = text.lines().find_map(|line| names.iter().find_map(|name| line.strip_prefix(name)))?;
-        value.trim().parse::<f64>().ok().map(|n| n as u64)
+        value.trim().parse::<f64>().ok().map(|number| number as u64)
     }
 
     /// Returns resident and anonymous memory in bytes. The difference is reclaimable file pages.
@@ -181,7 +181,7 @@ impl Server {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let field = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name));
-            line.and_then(|l| l.trim().split(' ').next()?.parse::<u64>().ok()).unwrap_or(0) << 10
+            line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok()).unwrap_or(0) << 10
         };
         (field("VmRSS:"), field("RssAnon:"))
     }

@@ -29,7 +29,7 @@ pub fn run(
     let create = pb::watch_request::RequestUnion::CreateRequest(create);
     let create = pb::WatchRequest { request_union: Some(create) }.encode_to_vec();
     let connections = target.pool.connections.len();
-    let streams: Vec<_> = target.pool.connections.iter_mut().map(|c| c.open(WATCH, 0)).collect();
+    let streams: Vec<_> = target.pool.connections.iter_mut().map(|connection| connection.open(WATCH, 0)).collect();
     let mut seen = WatchCounts::default();
     let mut done = Vec::new();
 

@@ -186,10 +186,10 @@ impl Connection {
         let mut written = 0;
         while written < self.out.len() {
             match self.stream.write(&self.out[written..]) {
-                Ok(n) => written += n,
-                Err(e) if e.kind() == ErrorKind::WouldBlock => break,
-                Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) => return Err(e).context("sending to the server"),
+                Ok(count) => written += count,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error).context("sending to the server"),
             }
         }
         self.out.drain(..written);
@@ -205,9 +205,9 @@ impl Connection {
     ) -> anyhow::Result<()> {
         let read = match self.stream.read(scratch) {
             Ok(0) => bail!("the server closed the connection"),
-            Ok(n) => n,
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
-            Err(e) => return Err(e).context("reading from the server"),
+            Ok(count) => count,
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
+            Err(error) => return Err(error).context("reading from the server"),
         };
 
         let mut held = std::mem::take(&mut self.input);
@@ -256,9 +256,9 @@ impl Connection {
                     self.out.extend_from_slice(payload);
                 }
                 WINDOW_UPDATE if stream == 0 => {
-                    let more = payload.first_chunk::<4>().context("a WINDOW_UPDATE without its number")?;
-                    self.window += i64::from(u32::from_be_bytes(*more));
-                    while self.waiting.front().is_some_and(|(_, _, m)| self.window >= m.len() as i64 + 5) {
+                    let increment = payload.first_chunk::<4>().context("a WINDOW_UPDATE without its number")?;
+                    self.window += i64::from(u32::from_be_bytes(*increment));
+                    while self.waiting.front().is_some_and(|(_, _, message)| self.window >= message.len() as i64 + 5) {
                         if let Some((path, tag, message)) = self.waiting.pop_front() {
                             self.call(path, tag, &message);
                         }
@@ -347,7 +347,7 @@ fn frame(out: &mut Vec<u8>, len: usize, kind: u8, flags: u8, stream: u32) {
     out.extend_from_slice(&stream.to_be_bytes());
 }
 
-fn window_update(out: &mut Vec<u8>, stream: u32, more: u32) {
+fn window_update(out: &mut Vec<u8>, stream: u32, increment: u32) {
     frame(out, 4, WINDOW_UPDATE, 0, stream);
-    out.extend_from_slice(&more.to_be_bytes());
+    out.extend_from_slice(&increment.to_be_bytes());
 }

@@ -92,7 +92,7 @@ fn folder_of(path: &Path) -> anyhow::Result<PathBuf> {
 
 /// Turns a name that another machine chose into one path component.
 pub fn component(name: &str) -> String {
-    let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
+    let name = name.replace(|character: char| !character.is_ascii_alphanumeric() && !"-.".contains(character), "_");
     if name.is_empty() || name.starts_with('.') { format!("_{name}") } else { name }
 }
 

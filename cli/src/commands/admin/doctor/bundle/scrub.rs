@@ -54,8 +54,16 @@ impl Scrubber {
     pub fn json(&self, value: &mut Value) {
         match value {
             Value::String(text) => *text = self.text(text),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.json(item)),
-            Value::Object(members) => members.values_mut().for_each(|member| self.json(member)),
+            Value::Array(items) => {
+                for item in items {
+                    self.json(item);
+                }
+            }
+            Value::Object(members) => {
+                for member in members.values_mut() {
+                    self.json(member);
+                }
+            }
             _ => {}
         }
     }
