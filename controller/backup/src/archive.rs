@@ -48,6 +48,7 @@ impl<W: Write> Writer<W> {
     pub fn add_stream(&mut self, name: &str, mut stream: impl Read) -> io::Result<io::Result<Vec<u8>>> {
         let mut part = Vec::new();
         let mut tail = Vec::new();
+
         for number in 0u64.. {
             part.clear();
             if let Err(error) = stream.by_ref().take(PART_BYTES).read_to_end(&mut part) {
@@ -60,6 +61,7 @@ impl<W: Write> Writer<W> {
                 break;
             }
         }
+
         Ok(Ok(tail))
     }
 
@@ -212,6 +214,7 @@ fn append(entry: &mut dyn Read, path: &Path) -> anyhow::Result<()> {
         .with_context(writing)?;
     let mut file =
         std::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).with_context(writing)?;
+
     let mut buffer = vec![0; 256 << 10];
     loop {
         match entry.read(&mut buffer).map_err(damaged)? {

@@ -78,9 +78,10 @@ impl Storage for FolderStorage {
         let file = NewFile::create(&parent, name).map_err(with_causes)?;
 
         // A prune needs to write an index to free space.
-        let output: Box<dyn io::Write> = match path.starts_with(PACKS) {
-            true => Box::new(SparingFile { file: &file, threshold: self.threshold.as_ref() }),
-            false => Box::new(&file),
+        let output: Box<dyn io::Write> = if path.starts_with(PACKS) {
+            Box::new(SparingFile { file: &file, threshold: self.threshold.as_ref() })
+        } else {
+            Box::new(&file)
         };
         let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, output);
         parts.iter().try_for_each(|part| output.write_all(part))?;

@@ -86,9 +86,10 @@ async fn connect_controller(dial: &Dial, node: &str, driver: &str) -> Result<Con
     let mut identity = IdentityClient::new(channel.clone());
     let mut client = ControllerClient::new(channel);
     let plugin = call_driver("GetPluginCapabilities", identity.get_plugin_capabilities(Nothing {})).await?;
-    let service = match plugin.has(CONTROLLER_SERVICE) {
-        true => call_driver("ControllerGetCapabilities", client.controller_get_capabilities(Nothing {})).await?,
-        false => Capabilities::default(),
+    let service = if plugin.has(CONTROLLER_SERVICE) {
+        call_driver("ControllerGetCapabilities", client.controller_get_capabilities(Nothing {})).await?
+    } else {
+        Capabilities::default()
     };
     Ok(Controller { client, plugin, service })
 }
@@ -109,6 +110,7 @@ impl Controller {
     ) -> Result<DriverResponse, DriverError> {
         let mut response = DriverResponse::default();
         let counts_writers = self.service.has(SINGLE_NODE_MULTI_WRITER);
+
         match request {
             Request::Create(mut request) => {
                 request.secrets = secrets;
@@ -138,11 +140,10 @@ impl Controller {
                 request.secrets = secrets;
                 request.volume_capability.get_or_insert_default().fit(counts_writers);
                 let capacity_bytes = request.capacity_range.unwrap_or_default().required_bytes;
-                response.expanded = match self.service.has(EXPAND_VOLUME) {
-                    true => {
-                        call_driver("ControllerExpandVolume", self.client.controller_expand_volume(request)).await?
-                    }
-                    false => csi::ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: true },
+                response.expanded = if self.service.has(EXPAND_VOLUME) {
+                    call_driver("ControllerExpandVolume", self.client.controller_expand_volume(request)).await?
+                } else {
+                    csi::ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: true }
                 };
                 ensure_driver(
                     response.expanded.capacity_bytes >= capacity_bytes,
@@ -161,6 +162,7 @@ impl Controller {
                 call_driver("DeleteSnapshot", self.client.delete_snapshot(request)).await?;
             }
         }
+
         Ok(response)
     }
 

@@ -49,11 +49,12 @@ impl Parameters {
             name = name.replace(&format!("${{{requester}.annotations['{annotation}']}}"), value);
         }
 
-        match [&namespace, &name].iter().all(|text| names::dns1123_subdomain(text).is_empty()) {
-            true => Ok(Some(Key::new(namespace, name))),
-            false => Err(format!(
+        if [&namespace, &name].iter().all(|text| names::dns1123_subdomain(text).is_empty()) {
+            Ok(Some(Key::new(namespace, name)))
+        } else {
+            Err(format!(
                 "the class's {RESERVED}{purpose}-secret-namespace and -name expand to {namespace:?} and {name:?}, which is not a valid Secret reference"
-            )),
+            ))
         }
     }
 }

@@ -219,10 +219,12 @@ fn snapshot<'a>(world: &CsiState<'a>, key: &Key) -> Option<DataSource<'a>> {
     let snapshot = &world.view.snapshots.get(key)?.json;
     let name = meta::str_at(snapshot, &["status", "boundVolumeSnapshotContentName"]);
     let content = &world.view.snapshot_contents.get(&Key::new("", name))?.json;
+
     let is_bound_to_snapshot = content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot);
     let id = content["status"]["snapshotHandle"].as_str()?.to_owned();
     let may_change =
         meta::annotation(content, "snapshot.storage.kubernetes.io/allow-volume-mode-change") == Some("true");
+
     (is_bound_to_snapshot && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| {
         DataSource {
             source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },

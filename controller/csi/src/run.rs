@@ -198,6 +198,7 @@ impl Executor {
         if !has_quorum || store.leadership().borrow().term != self.leading.term {
             return Err(DriverError::uncertain("this server is no longer the leader".into()));
         }
+
         let mut secrets = StringMap::new();
         if let (Some(key), Some(kind)) = (&driver_call.secret, skiff_api::kinds::by_resource("", "v1", "secrets")) {
             let secret = self.client.get(&kind, &key.namespace, &key.name).await.map_err(|status| DriverError {
@@ -206,6 +207,7 @@ impl Executor {
             })?;
             secrets = convert::secrets(&secret).map_err(DriverError::definite)?;
         }
+
         call(&self.dial, &self.leading.view, driver_call, secrets).await
     }
 
@@ -246,6 +248,7 @@ impl Executor {
         let resource = Resource::clone(&about.resource);
         let key = Key::clone(&about.key);
         let Some(kind) = self.leading.api.kinds().now().stored(&resource.group, &resource.plural) else { return };
+
         let note = EventNote {
             resource,
             kind: kind.kind.clone().into(),

@@ -58,12 +58,14 @@ impl<'a> CsiState<'a> {
                 node_terms(volume).is_none_or(|terms| terms.iter().any(|term| term.matches(node, &self.labels(node))))
             }
         };
+
         // With a DaemonSet driver, wait for the volume's own node. Another node would report an unknown volume as
         // deleted.
         let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let mut owners =
             self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
         let waits = matches!(near, Near::Volume(_)) && owners.any(|owner| &*owner.kind == "DaemonSet");
+
         let (near, far): (Vec<_>, Vec<_>) = self.trusted_nodes(driver).into_iter().partition(is_near);
         if near.is_empty() && !waits { far } else { near }
     }

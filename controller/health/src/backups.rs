@@ -156,17 +156,18 @@ impl Data<'_> {
     /// A warning whose cause is the cluster's backup settings.
     fn problem(&self, kind: Kind, since: Timestamp, predicate: &str, fix: &str) -> Problem {
         let DataItem { namespace, name, node, .. } = self.item;
-        let (subject, noun, opt_out) = match self.item.is_folder {
-            true => (
+        let (subject, noun, opt_out) = if self.item.is_folder {
+            (
                 SubjectKind::Folder,
                 "folder",
                 "delete it, or give its pods the annotation skiff.dev/no-backup: \"true\"".into(),
-            ),
-            false => (
+            )
+        } else {
+            (
                 SubjectKind::Volume,
                 "volume",
                 format!("kubectl -n {namespace} annotate pvc {name} skiff.dev/no-backup=true"),
-            ),
+            )
         };
 
         // A global service has the same path on each node.
@@ -217,9 +218,10 @@ impl Data<'_> {
         }
 
         let is_shared = server.failed_copies.values().filter(|other| other.message == failure.message).count() > 1;
-        let cause = match self.item.is_node_down {
-            true => Some(Subject::machine(&self.item.node)),
-            false => is_shared.then(|| backups(&server.server)),
+        let cause = if self.item.is_node_down {
+            Some(Subject::machine(&self.item.node))
+        } else {
+            is_shared.then(|| backups(&server.server))
         };
         Some(Problem { cause, ..problem.with_evidence([failure.message.clone()]) })
     }

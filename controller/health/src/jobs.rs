@@ -80,13 +80,14 @@ fn check_cron_jobs(seen: &Observations, findings: &mut Findings<'_>) {
         let subject = Subject::new(SubjectKind::CronJob, &key.namespace, &key.name);
 
         // While the next run is active, the verdict on the previous one stands.
-        let has_failed = match status.active.as_ref().is_some_and(|active| !active.is_empty()) {
-            true => findings
+        let has_failed = if status.active.as_ref().is_some_and(|active| !active.is_empty()) {
+            findings
                 .before
                 .since
                 .get(&(Kind::JobFailing, subject.clone()))
-                .is_some_and(|since| succeeded < Some(*since)),
-            false => succeeded < Some(scheduled),
+                .is_some_and(|since| succeeded < Some(*since))
+        } else {
+            succeeded < Some(scheduled)
         };
         let is_suspended = cron_job.spec.suspend == Some(true);
         if !has_failed || is_suspended {

@@ -132,6 +132,7 @@ async fn slow_start<T, E>(mut writes: Vec<impl Future<Output = Result<T, E>>>) -
 async fn report_rejection(writing: &WriteContext, key: &Key, message: &str) -> u64 {
     let leading = &*writing.leading;
     let name = writing.controller.name();
+
     let mut revision = 0;
     for action in rejection_actions(writing, key, message) {
         match act(leading, &action, name).await {
@@ -142,6 +143,7 @@ async fn report_rejection(writing: &WriteContext, key: &Key, message: &str) -> u
             }
         }
     }
+
     revision
 }
 
@@ -150,6 +152,7 @@ fn rejection_actions(writing: &WriteContext, key: &Key, message: &str) -> Vec<Ac
     let leading = &writing.leading;
     let controller = writing.controller;
     let liveness = leading.liveness.borrow().clone();
+
     let actions = supervise::catch_panic(controller.name(), key, || {
         let view = leading.view.read();
         let now = leading.api.outside().now();
@@ -166,6 +169,7 @@ fn rejection_actions(writing: &WriteContext, key: &Key, message: &str) -> Vec<Ac
             message,
         )
     });
+
     actions.unwrap_or_default()
 }
 
@@ -294,10 +298,12 @@ fn patched_object(leading: &LeaderContext, object: &Identity, patch: &Value) -> 
     let stored = json.and_then(|json| skiff_objects::size::parse_stored(&json).ok());
     let mut stored =
         stored.ok_or_else(|| Status::conflict(&resource.group, &resource.plural, &key.name, Status::MODIFIED))?;
+
     if let Some(meta) = stored.get_mut("metadata").and_then(Value::as_object_mut) {
         // An update without managedFields leaves them unchanged.
         meta.remove("managedFields");
     }
+
     merge_patch(&stored, patch)
 }
 

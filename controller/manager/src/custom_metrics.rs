@@ -13,13 +13,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(leading: LeaderContext) -> TaskResult {
     let mut revision = leading.view.revision.clone();
     let mut active = BTreeSet::new();
-    let mut at = Instant::now();
+    let mut fetched_at = Instant::now();
+
     loop {
         let needed = skiff_reconcile::queries(&leading.view.read(), &leading.api.usage());
-        if needed != active || !needed.is_empty() && at.elapsed() >= REFRESH_INTERVAL {
+        if needed != active || !needed.is_empty() && fetched_at.elapsed() >= REFRESH_INTERVAL {
             leading.api.fetch_custom_metrics(needed.clone()).await;
             active = needed;
-            at = Instant::now();
+            fetched_at = Instant::now();
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
         // With no active queries, only a cluster change can add one.

@@ -71,6 +71,7 @@ async fn write(client: &Client, note: &EventNote, source: &str, correlated: Corr
     let now = format_time(client.outside().now());
     let namespace = if note.key.namespace.is_empty() { "default" } else { &note.key.namespace };
     let first = jiff::Timestamp::from_millisecond(i64::try_from(correlated.first_ms).unwrap_or(0)).map(format_time);
+
     let event = json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {"name": correlated.name, "namespace": namespace},
@@ -82,6 +83,7 @@ async fn write(client: &Client, note: &EventNote, source: &str, correlated: Corr
         "source": {"component": source}, "reportingComponent": source, "reportingInstance": "",
         "firstTimestamp": first.unwrap_or_else(|_| now.clone()), "lastTimestamp": now, "count": correlated.count,
     });
+
     write_event(client, event).await;
 }
 
@@ -90,6 +92,7 @@ pub async fn write_event(client: &Client, event: Value) {
     let Some(events) = kinds::by_resource("", "v1", "events") else { return };
     let namespace = meta::namespace(&event).to_owned();
     let name = meta::name(&event).to_owned();
+
     if meta::i64_at(&event, &["count"]).is_some_and(|count| count > 1) {
         let patch =
             json!({"count": event["count"], "lastTimestamp": event["lastTimestamp"], "message": event["message"]});
@@ -99,6 +102,7 @@ pub async fn write_event(client: &Client, event: Value) {
             _ => return,
         }
     }
+
     if let Err(status) = client.create(&events, &namespace, event).await {
         tracing::debug!(name, "failed to write event: {}", status.message);
     }

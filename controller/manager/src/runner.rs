@@ -83,13 +83,16 @@ impl Runner {
         while let Some(key) = self.queue.pop_due(now) {
             self.add(key, now);
         }
+
         if self.acting >= ACTING_MAX {
             return None;
         }
+
         let (key, since) = self.queue.pop()?;
         self.busy.insert(key.clone(), Busy { phase: Phase::Planning, should_requeue: false, since: now });
         self.counts.plans += 1;
         self.counts.queued.observe(now.duration_since(since));
+
         Some(key)
     }
 
@@ -124,12 +127,15 @@ impl Runner {
             Some(busy) if busy.phase == Phase::Acting => busy.phase = Phase::Waiting,
             _ => return,
         }
+
         self.acting = self.acting.saturating_sub(1);
         self.observe(key, now);
-        match outcome.failed {
-            true => self.retry(key, now),
-            false => self.queue.succeeded(key),
+        if outcome.failed {
+            self.retry(key, now);
+        } else {
+            self.queue.succeeded(key);
         }
+
         if outcome.revision <= self.revision || bug!("plans_from_an_old_view") {
             self.free(key, now);
         } else {

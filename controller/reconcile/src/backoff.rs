@@ -43,11 +43,13 @@ pub fn open(ended: &[Arc<Pod>], active: &[Arc<Pod>], now: Timestamp) -> Vec<i32>
     for pod in ended {
         *slots.entry(failures(pod, now)).or_default() += 1;
     }
+
     for pod in ended.iter().chain(active) {
         if let Some(count) = slots.get_mut(&pod.failures_before) {
             *count = count.saturating_sub(1);
         }
     }
+
     let open = slots.into_iter().rev().filter(|(failures, _)| *failures > 0);
     open.flat_map(|(failures, count)| std::iter::repeat_n(failures, count)).collect()
 }

@@ -45,6 +45,7 @@ impl Workload {
         let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
         let controllers = owners.filter(|owner| owner.controller && owner.kind == self.kind);
         let mut keys: Vec<_> = controllers.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
+
         let is_orphan =
             change.after.as_ref().is_some_and(|identity| !identity.owners.iter().any(|owner| owner.controller));
         if is_orphan
@@ -53,6 +54,7 @@ impl Workload {
         {
             keys.extend(fit(&pod.labels));
         }
+
         keys.dedup();
         keys
     }
@@ -118,6 +120,7 @@ impl<'a> Parent<'a> {
     /// Returns the matching pods that it controls or adopts now, and releases those that no longer match.
     pub fn claim(self, view: &View, fits: impl Fn(&Pod) -> bool, plan: &mut Plan) -> Vec<Arc<Pod>> {
         let controlled = view.pods_of(self.uid()).filter(|(pod, _)| pod.namespace == self.namespace());
+
         let mut claimed = Vec::new();
         for (_, pod) in controlled.chain(view.orphans(self.namespace())) {
             match claim(self.uid(), self.is_deleting(), &pod.identity, fits(pod)) {
@@ -131,6 +134,7 @@ impl<'a> Parent<'a> {
                 _ => {}
             }
         }
+
         claimed
     }
 

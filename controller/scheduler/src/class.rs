@@ -322,6 +322,7 @@ fn spread(
     let honours_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let honours_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let match_keys = constraint.match_label_keys.as_ref();
+
     Spread {
         key: constraint.topology_key.clone(),
         selector: constraint.label_selector.as_ref().map(|selector| Selector::of(selector, labels, match_keys, None)),

@@ -61,10 +61,12 @@ impl Links {
         if query.counts(facts, namespace) {
             self.counted_by.push(id);
         }
+
         let Counted::Carriers(term, role) = &query.counted else { return false };
         if !term.selects(facts, namespace) {
             return false;
         }
+
         match role {
             Role::Apart => self.repelled_by.push(id),
             Role::Pull(weight) => self.pulled_by.push((*weight, id)),

@@ -109,6 +109,7 @@ impl Nodes {
         if let Some(id) = self.find(name) {
             return id;
         }
+
         let name: Arc<str> = name.into();
         let id = self.slab.insert(Node {
             name: name.clone(),
@@ -125,6 +126,7 @@ impl Nodes {
             volumes: BTreeMap::new(),
             here: IdMap::default(),
         });
+
         self.by_name.insert(name, id);
         id
     }

@@ -94,9 +94,11 @@ impl Order {
             *self = Order { used: self.used, ..Order::new(state, class) };
             return;
         };
+
         for id in changed {
             self.reevaluate(state, class, id);
         }
+
         self.seen = state.log.end();
         for (id, seen) in self.counters.iter_mut() {
             *seen = state.topology.counters[*id].log.end();

@@ -179,8 +179,10 @@ impl Scheduler {
 /// Whether any change since that position could help an unschedulable class.
 fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
     use crate::changelog::Event::Freed;
+
     let Some(mut changes) = state.log.since(since) else { return true };
     let class = &state.classes[class];
+
     if class.facts.storage.unmet.is_some() {
         // When its claims change, its pods move to another class.
         return false;
@@ -195,6 +197,7 @@ fn may_be_helped(state: &State, class: ClassId, since: u64) -> bool {
         // A pod removed from one node may have blocked another node.
         return changes.any(|(_, event)| event == Freed);
     }
+
     let fits = |id| state.nodes.slab.get(id).is_some_and(|node| choice::fits(state, class, node));
     changes.any(|(id, event)| event == Freed && fits(id)) && !skiff_types::bug!("room_wakes_nobody")
 }

@@ -21,6 +21,7 @@ use std::fmt;
 /// A StorageClass's `allowedTopologies`. None means anywhere.
 fn allowed_topologies(class: &StorageClass) -> Option<Vec<NodeTerm>> {
     let terms = class.allowed_topologies.as_ref().filter(|terms| !terms.is_empty())?;
+
     let requirement = |label: &TopologySelectorLabelRequirement| NodeSelectorRequirement {
         key: label.key.clone(),
         operator: "In".into(),
@@ -30,6 +31,7 @@ fn allowed_topologies(class: &StorageClass) -> Option<Vec<NodeTerm>> {
         match_expressions: Some(term.match_label_expressions.iter().flatten().map(requirement).collect()),
         match_fields: None,
     };
+
     Some(terms.iter().map(|topology| NodeTerm::of(&term(topology))).collect())
 }
 

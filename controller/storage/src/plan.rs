@@ -123,9 +123,12 @@ fn replace_monitor(world: &World, ceph: &CephState) -> Option<Step> {
 
     let has_successor =
         spec.monitors.iter().filter(stays).filter(|monitor| ceph.is_up(&monitor.daemon.id)).count() >= COPIES;
-    let surplus = spec.monitors.iter().find(|monitor| match ceph.is_up(&monitor.daemon.id) {
-        true => !stays(monitor) && has_successor,
-        false => !stays(monitor) || is_lost(monitor),
+    let surplus = spec.monitors.iter().find(|monitor| {
+        if ceph.is_up(&monitor.daemon.id) {
+            !stays(monitor) && has_successor
+        } else {
+            !stays(monitor) || is_lost(monitor)
+        }
     });
     if let Some(Monitor { daemon, .. }) = surplus {
         return remove_daemon(spec, &daemon.id).named(format!("removing the monitor of node {}", daemon.node));

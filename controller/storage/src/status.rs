@@ -135,9 +135,10 @@ fn problems(world: &World, status: &Status) -> Vec<String> {
             MachineState::Up if *monitor == Some(false) => "monitor",
             _ => continue,
         };
-        let next_step = match world.is_live(node) {
-            true => "the machine runs, so check its disk, its network and its ceph pods in kube-system".into(),
-            false => format!("start the machine, or if it is gone, run `skiff storage add NEW --replace {node}`"),
+        let next_step = if world.is_live(node) {
+            "the machine runs, so check its disk, its network and its ceph pods in kube-system".into()
+        } else {
+            format!("start the machine, or if it is gone, run `skiff storage add NEW --replace {node}`")
         };
         problems.push(format!("the {description} on node {node} is offline; {next_step}"));
     }

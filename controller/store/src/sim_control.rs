@@ -64,17 +64,20 @@ impl SeededTimeouts {
 
     pub(crate) fn draw<T: raft::Storage>(&self, raft: &mut Raft<T>) {
         let Some(seed) = SEED.get() else { return };
+
         let role = match raft.state {
             StateRole::Follower => 0,
             StateRole::PreCandidate => 1,
             StateRole::Candidate => 2,
             StateRole::Leader => 3,
         };
+
         let mut bits = seed ^ self.id.rotate_left(17) ^ raft.term.rotate_left(33) ^ role ^ (self.ticks / 40) << 7;
         // The SplitMix64 finalizer: every input bit affects every output bit.
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         bits ^= bits >> 31;
+
         let shortest = raft.election_timeout();
         raft.set_randomized_election_timeout(shortest + (bits % shortest as u64) as usize);
     }

@@ -224,15 +224,18 @@ impl Incident {
         if self.workloads.is_empty() && (namespace.is_some() || !may_list_nodes) {
             return None;
         }
+
         if !may_list_nodes {
             self.other_nodes = 0;
         }
+
         let is_replaced = |workload: &Workload| workload.unready() == 0 && workload.failure.is_none();
         if self.r#type == IncidentType::Failover && self.workloads.iter().all(is_replaced) {
             let phases = self.workloads.iter().flat_map(|workload| &workload.phases);
             let serving = phases.filter(|phase| matches!(phase.step, Step::Readiness | Step::Endpoint));
             self.recovered_ms = serving.map(|phase| phase.to_ms).max();
         }
+
         Some(self)
     }
 }

@@ -82,15 +82,18 @@ impl Recorder {
     /// Continues the stored history.
     pub fn new(stored: impl IntoIterator<Item = Incident>, at: &Observation<'_>) -> Recorder {
         let incidents: BTreeMap<_, _> = stored.into_iter().map(|incident| (incident.id.clone(), incident)).collect();
+
         let is_open = |incident: &&Incident| incident.end_ms.is_none_or(|end_ms| at.now_ms - end_ms <= LINGER_MS);
         let open = incidents
             .values()
             .filter(is_open)
             .map(|incident| (incident.id.clone(), incident.stored_traffic_end_ms()))
             .collect();
+
         let template =
             |rollout: Rollout<'_>| (rollout.uid().to_owned(), (rollout.metadata.generation, rollout.template_hash()));
         let templates = Rollout::all(at.view).map(template).collect();
+
         let mut recorder = Recorder { incidents, open, templates, ..Recorder::default() };
         recorder.resync(at);
         recorder
@@ -134,6 +137,7 @@ impl Recorder {
         let Election { term, former_leader, heartbeat_ms, vacant_ms, elected_ms } = election;
         let detection = heartbeat_ms.map(|heartbeat_ms| Phase::new(Step::Detection, heartbeat_ms, vacant_ms));
         let rest = [Phase::new(Step::Election, vacant_ms, elected_ms), Phase::new(Step::Takeover, elected_ms, now_ms)];
+
         let incident = Incident {
             r#type: IncidentType::Leader,
             kind: "Server".into(),
@@ -146,6 +150,7 @@ impl Recorder {
             phases: detection.into_iter().chain(rest).collect(),
             ..Incident::default()
         };
+
         self.begin(incident, now_ms);
     }
 
@@ -289,6 +294,7 @@ impl Recorder {
         let Some(trackers) = self.trackers.get_mut(&change.key.namespace) else { return };
         let Some(pod) = change.after.as_ref().or(change.before.as_ref()) else { return };
         let (.., workload) = workload_of(at.view, pod);
+
         let mut changed = Vec::new();
         for tracker in trackers.iter_mut().filter(|tracker| tracker.workload == workload) {
             let Some(incident) = self.incidents.get_mut(&tracker.incident) else { continue };
@@ -296,6 +302,7 @@ impl Recorder {
                 changed.push(tracker.incident.clone());
             }
         }
+
         for id in &changed {
             self.touch(id, at.now_ms);
         }
@@ -304,6 +311,7 @@ impl Recorder {
     fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
         let mut slice = None;
         let mut changed = Vec::new();
+
         for tracker in
             self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|tracker| tracker.awaits_endpoints())
         {
@@ -314,6 +322,7 @@ impl Recorder {
                 changed.push(tracker.incident.clone());
             }
         }
+
         for id in &changed {
             self.touch(id, at.now_ms);
         }
@@ -410,6 +419,7 @@ impl Recorder {
     fn node_changed(&mut self, node: &str, at: &Observation<'_>) {
         let current =
             self.failovers_of(node).find(|incident| incident.end_ms.is_none()).map(|incident| incident.id.clone());
+
         let outcome = if at.view.nodes.get(&Key::new("", node)).is_none() {
             Outcome::Deleted
         } else if at.is_failing_over(node) {
@@ -422,6 +432,7 @@ impl Recorder {
         } else {
             return;
         };
+
         self.lost.remove(node);
         current.inspect(|id| self.end(id, outcome, at.now_ms));
     }

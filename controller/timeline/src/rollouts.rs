@@ -59,10 +59,12 @@ fn deployment(object: &Deployment) -> Option<Rollout<'_>> {
     let spec = object.spec.as_ref()?;
     let metadata = &object.metadata;
     let replicas = count(spec.replicas.or(Some(1)));
+
     let is_complete = object.status.as_ref().is_some_and(|status| {
         let counts = [status.replicas, status.updated_replicas, status.available_replicas];
         status.observed_generation >= metadata.generation && counts.map(count) == [replicas; 3]
     });
+
     Some(Rollout {
         kind: "Deployment",
         metadata,
@@ -76,15 +78,18 @@ fn deployment(object: &Deployment) -> Option<Rollout<'_>> {
 fn stateful_set(object: &StatefulSet) -> Option<Rollout<'_>> {
     let spec = object.spec.as_ref()?;
     let metadata = &object.metadata;
+
     let desired = count(spec.replicas.or(Some(1)));
     let strategy = spec.update_strategy.as_ref();
     let replicas =
         desired.saturating_sub(count(strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition)));
+
     let is_complete = object.status.as_ref().is_some_and(|status| {
         let is_updated = count(status.updated_replicas) >= replicas && count(status.available_replicas) >= desired;
         status.observed_generation >= metadata.generation && is_updated
     });
     let is_rolling = replicas > 0 && strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete");
+
     Some(Rollout { kind: "StatefulSet", metadata, template: &spec.template, replicas, is_complete, is_rolling })
 }
 

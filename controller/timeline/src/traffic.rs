@@ -50,6 +50,7 @@ impl Incident {
         let from_ms = ((self.start_ms - MARGIN_MS).max(source.since_ms) + bucket - 1) / bucket * bucket;
         let span_ms = self.traffic_end_ms().min(now_ms - DELAY_MS) - from_ms;
         let step_ms = (span_ms.max(0) / (POINTS_MAX * bucket) + 1) * bucket;
+
         let mut rates = Rates { from_ms, step_ms, ..Rates::default() };
         for start in (0..span_ms / step_ms).map(|step| from_ms + step * step_ms) {
             let per_second = |count: f64| (count * 10_000.0 / step_ms as f64).round() / 10.0;
@@ -57,6 +58,7 @@ impl Incident {
             rates.requests.push(requests);
             rates.errors.push(errors);
         }
+
         let has_traffic = rates.requests.iter().any(|rate| *rate > 0.0);
         if has_traffic && self.traffic.as_ref().is_none_or(|present| present.from_ms >= from_ms) {
             self.traffic = Some(rates);

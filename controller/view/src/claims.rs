@@ -177,12 +177,14 @@ impl View {
     pub fn claim_state(&self, key: &Key) -> ClaimState<'_> {
         let claim = self.persistent_volume_claims.get(key).filter(|claim| claim.metadata.deletion_timestamp.is_none());
         let Some(claim) = claim else { return ClaimState::Missing };
+
         if let Some(volume) = self.volume_of(key) {
             return ClaimState::Bound(volume);
         }
         if volume_name(claim).is_some() {
             return ClaimState::Unbound;
         }
+
         let class = class_of(claim).and_then(|name| self.storage_classes.get(&Key::new("", name)));
         match class {
             Some(class) if waits_for_pod(class) => ClaimState::WaitsForPod(class),
@@ -217,6 +219,7 @@ impl View {
             let rank = (!is_reserved, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
             (is_free && is_there && satisfies(volume, claim)).then_some((rank, volume))
         });
+
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.into_iter().map(|(_, volume)| volume).collect()
@@ -233,6 +236,7 @@ impl View {
                 .is_some_and(|mark| mark == "true")
         };
         let created = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|at| at.0);
+
         let marked = self.storage_classes.values().filter(is_marked);
         marked.max_by(|a, b| created(a).cmp(&created(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name)))
     }

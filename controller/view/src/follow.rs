@@ -63,9 +63,11 @@ fn apply_batch(
             }));
         });
     }
+
     if bug!("deletions_are_no_news") {
         changes.retain(|change| !change.gone);
     }
+
     changes
 }
 

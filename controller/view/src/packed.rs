@@ -68,12 +68,14 @@ pub fn without_metadata_fields(json: &[u8], fields: &[&str]) -> Result<Bytes, Er
         Value::Object(object).write_to(&mut rest);
         return Ok(Bytes::copy_from_slice(&rest));
     }
+
     let mut object: Fields<'_> = skiff_json::from_slice(json)?;
     let Some(metadata) = object.get("metadata") else { return Ok(Bytes::copy_from_slice(json)) };
     let mut metadata: Fields<'_> = skiff_json::from_str(metadata.get())?;
     metadata.retain(|field, _| !fields.contains(&field.as_str()));
     let metadata = to_raw_value(&metadata)?;
     object.insert("metadata".into(), &metadata);
+
     // Shrink to fit, because the bytes are cached.
     Ok(skiff_json::to_vec(&object)?.into_boxed_slice().into())
 }

@@ -33,12 +33,14 @@ impl<T: ?Sized + Eq + Hash> Pool<T> {
         if let Some(known) = parts.interned.get(part.borrow()) {
             return known.clone();
         }
+
         if parts.interned.len() >= parts.sweep_at {
             parts.interned.retain(|part| Arc::strong_count(part) > 1);
             parts.sweep_at = SWEEP_MIN.max(parts.interned.len() * 2);
             let capacity = parts.sweep_at;
             parts.interned.shrink_to(capacity);
         }
+
         let part = part.into();
         parts.interned.insert(part.clone());
         part

@@ -127,6 +127,7 @@ impl WriteLoops {
 fn fingerprint(content: &Value, is_status: bool) -> u64 {
     let mut hasher = DefaultHasher::new();
     meta::uid(content).hash(&mut hasher);
+
     match content.as_object() {
         Some(parts) => {
             let written = parts.iter().filter(|(name, _)| (*name == "status") == is_status);
@@ -136,6 +137,7 @@ fn fingerprint(content: &Value, is_status: bool) -> u64 {
         }
         None => content.hash(&mut hasher),
     }
+
     hasher.finish()
 }
 

@@ -189,6 +189,7 @@ impl RequestTrace {
             response.headers_mut().insert(SCHEMA, schema);
             response.headers_mut().insert(LEVEL, level);
         }
+
         match self.record {
             Some(record) => record.attach_to(response),
             None => response,

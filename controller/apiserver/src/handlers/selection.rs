@@ -29,6 +29,7 @@ impl Selection {
         if name.is_empty() {
             return Ok(selection);
         }
+
         match selection.fields.required("metadata.name") {
             Some(selected) if selected == name => Ok(selection),
             None if selection.fields.is_everything() => {

@@ -84,8 +84,9 @@ pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
         }
     }
 
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Status::invalid("meta.k8s.io", "ListOptions", "", &errors)),
+    if !errors.is_empty() {
+        return Err(Status::invalid("meta.k8s.io", "ListOptions", "", &errors));
     }
+
+    Ok(())
 }

@@ -79,9 +79,11 @@ impl MemoryBudget {
     pub fn new(bounds: &ApiLimits) -> MemoryBudget {
         let units = (bounds.memory_bytes / UNIT_BYTES).clamp(1, u32::MAX as usize);
         let cpu_slots = std::thread::available_parallelism().map_or(1, usize::from);
+
         let largest_body = BODY_BYTES_MAX * PARSED_SIZE_FACTOR / UNIT_BYTES;
         let bodies = (units / BODY_BUDGET_DIVISOR).max(largest_body);
         let share_units = (bodies / USER_SHARE_DIVISOR).max(largest_body);
+
         let [capacity, bodies, cpu_slots] = [units, bodies, cpu_slots].map(|count| Arc::new(Semaphore::new(count)));
         MemoryBudget {
             capacity,

@@ -84,17 +84,20 @@ async fn update_availability(client: &Client, service: &ApiService) -> Result<bo
 async fn probe(client: &Client, service: &ApiService) -> Result<Availability, Status> {
     let state = &client.state;
     let Some(behind) = &service.backend else { return Ok(aggregation::local()) };
+
     let key = keys::object_of("", "services", &behind.namespace, &behind.name);
-    let found = state.read_key(&key, Consistency::Local).await?.map(|service| service.decode());
+    let backing_service = state.read_key(&key, Consistency::Local).await?.map(|service| service.decode());
     let slices = state.dialer.slices(&behind.namespace, &behind.name).await?;
-    if let Some(missing) = aggregation::check_endpoints(behind, found.as_ref(), &slices) {
+    if let Some(missing) = aggregation::check_endpoints(behind, backing_service.as_ref(), &slices) {
         return Ok(missing);
     }
+
     let path = service.path();
     let attempt = || backend::get(&state.aggregator, service, &path, "application/json");
     if attempt().await.is_ok() {
         return Ok(Availability::passed());
     }
+
     let further = (0..PARALLEL_RETRIES).map(|_| Box::pin(attempt()));
     Ok(select_ok(further).await.map_or_else(Availability::discovery_failed, |_| Availability::passed()))
 }

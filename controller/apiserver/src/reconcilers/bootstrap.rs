@@ -68,6 +68,7 @@ fn cluster_role(name: &str, role: &Value) -> Value {
     for (key, value) in role.get("labels").and_then(Value::as_object).unwrap_or(&Map::new()) {
         object["metadata"]["labels"][key] = value.clone();
     }
+
     if let Some(label) = role.get("aggregate").and_then(Value::as_str) {
         let mut labels = Map::new();
         labels.insert(label.into(), json!("true"));
@@ -76,6 +77,7 @@ fn cluster_role(name: &str, role: &Value) -> Value {
     } else {
         object["rules"] = role.get("rules").cloned().unwrap_or_default();
     }
+
     object
 }
 

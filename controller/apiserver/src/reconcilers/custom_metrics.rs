@@ -35,6 +35,7 @@ pub async fn fetch_all(aggregator: &Arc<Aggregator>, client: &Client, queries: B
         let still_wanted = results.iter().filter(|(query, _)| queries.contains(query));
         *results = still_wanted.map(|(query, outcomes)| (query.clone(), outcomes.clone())).collect();
     });
+
     let run_query = |query: HpaQuery| async move {
         let at = aggregator.context.now();
         let response = resolve(aggregator, client, &query).await;

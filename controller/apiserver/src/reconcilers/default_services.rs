@@ -96,10 +96,12 @@ fn servers(state: &State) -> Vec<SocketAddr> {
     if addresses.is_empty() {
         addresses.clone_from(&state.config.endpoints);
     }
+
     // Pods cannot reach a loopback address, and Endpoints validation rejects it.
     addresses.retain(|address| !address.ip().is_loopback());
     addresses.sort();
     addresses.dedup();
+
     addresses
 }
 

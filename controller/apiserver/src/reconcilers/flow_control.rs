@@ -42,18 +42,20 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
 }
 
 async fn ensure_one(client: &Client, kind: &Kind, object: Value) -> Result<(), Status> {
-    let Some(mut found) = client.find(kind, "", meta::name(&object)).await? else {
+    let Some(mut existing) = client.find(kind, "", meta::name(&object)).await? else {
         return match client.create(kind, "", object).await {
             Err(status) if status.reason == "AlreadyExists" => Ok(()),
             result => result.map(drop),
         };
     };
-    let is_ours = meta::annotation(&found, fairness::AUTO_UPDATE) == Some("true");
-    if !is_ours || fairness::is_mandatory(meta::name(&object)) || found["spec"] == object["spec"] {
+
+    let is_ours = meta::annotation(&existing, fairness::AUTO_UPDATE) == Some("true");
+    if !is_ours || fairness::is_mandatory(meta::name(&object)) || existing["spec"] == object["spec"] {
         return Ok(());
     }
-    found["spec"] = object["spec"].clone();
-    match client.update(kind, "", found).await {
+
+    existing["spec"] = object["spec"].clone();
+    match client.update(kind, "", existing).await {
         Err(status) if status.reason == "Conflict" => Ok(()),
         done => done.map(drop),
     }
@@ -69,12 +71,11 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
         let is_ready = state.ready.load(Ordering::Acquire);
-        let succeeded = match is_ready && leading.is_leader() {
-            true => {
-                report_round("reconciling flow control objects", reconcile_once(&client.fenced(leading.term)).await)
-                    .is_some()
-            }
-            false => is_ready,
+        let succeeded = if is_ready && leading.is_leader() {
+            report_round("reconciling flow control objects", reconcile_once(&client.fenced(leading.term)).await)
+                .is_some()
+        } else {
+            is_ready
         };
 
         tokio::select! {

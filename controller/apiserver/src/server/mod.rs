@@ -384,9 +384,10 @@ impl ApiServer {
         let reply = match reply {
             Reply::List(list) if respond::is_spliced(wanted) && !trace.wants_response_body() => {
                 let held = self.state.budget.take(respond::streaming_cost(&list)).await?;
-                let list = match list.items.is_sealed() {
-                    true => self.state.budget.run_blocking(|| list.decrypt()).await??,
-                    false => list.decrypt()?,
+                let list = if list.items.is_sealed() {
+                    self.state.budget.run_blocking(|| list.decrypt()).await??
+                } else {
+                    list.decrypt()?
                 };
                 let within = self.limits().read_timeout(stored);
                 let body = memory_budget::body(respond::chunks(list), held, within, connection);

@@ -41,6 +41,7 @@ impl ContinueToken {
         if value.get("v").and_then(Value::as_str) != Some("meta.k8s.io/v1") {
             return Err(invalid("server does not recognize this encoded version".into()));
         }
+
         let start = value.get("start").and_then(Value::as_str).unwrap_or_default().to_string();
         let revision = value.get("rv").and_then(Value::as_i64).unwrap_or_default();
         if revision == 0 {
@@ -49,6 +50,7 @@ impl ContinueToken {
         if start.is_empty() || start.starts_with('/') || start.split('/').any(|part| part == "..") {
             return Err(invalid("encoded start key empty or not relative".into()));
         }
+
         // Tokens from older servers have no timestamp.
         let since = value.get("since").and_then(Value::as_i64).unwrap_or_else(|| Timestamp::now().as_second());
         Ok(ContinueToken { revision: u64::try_from(revision).ok(), start, since })

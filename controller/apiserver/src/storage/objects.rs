@@ -209,11 +209,13 @@ impl ObjectStore {
             (Some(_), None) => self.submit(self.encrypt_values(txn)?).await?,
             (None, _) => self.submit(txn).await?,
         };
+
         for response in &mut done.responses {
-            if let OpResponse::Range(found) = response {
-                open_all(&self.encryption.keys, found)?;
+            if let OpResponse::Range(range) = response {
+                open_all(&self.encryption.keys, range)?;
             }
         }
+
         Ok(done)
     }
 
@@ -305,6 +307,7 @@ fn open_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
     if now.is_none() && before.is_none() {
         return Ok(None);
     }
+
     let with_value = |kv: &Arc<KeyValue>, open: Option<Bytes>| match open {
         Some(value) => Arc::new(KeyValue { value, ..KeyValue::clone(kv) }),
         None => kv.clone(),

@@ -135,6 +135,7 @@ impl<I: Index> WatchCache<I> {
         if *reached.borrow_and_update() >= wanted {
             return Ok(());
         }
+
         self.inner.nudge.notify_one();
         match tokio::time::timeout(CATCH_UP_TIMEOUT, reached.wait_for(|revision| *revision >= wanted)).await {
             Ok(Ok(_)) => Ok(()),
@@ -187,12 +188,15 @@ impl<I: Index> WatchCache<I> {
 
     async fn load(&self, store: &ObjectStore, prefix: &str) -> anyhow::Result<Watcher> {
         self.inner.loads.fetch_add(1, Ordering::Relaxed);
+
         // Read from this member's local state; the watch delivers anything newer.
         let request = RangeRequest { range: keys::range(prefix), serializable: true, ..Default::default() };
         let existing = store.store().range(request).await?;
+
         let from = WatchRequest { range: keys::range(prefix), start_revision: existing.revision + 1 };
         let watcher =
             store.store().watch(from).await.map_err(|error| anyhow::anyhow!("watching {prefix}: {error:?}"))?;
+
         let mut fresh = I::default();
         fresh.set_kinds(&store.kinds().now(), &[]);
         for kv in &existing.kvs {
@@ -200,6 +204,7 @@ impl<I: Index> WatchCache<I> {
                 put(&mut fresh, store, key, kv)?;
             }
         }
+
         *self.inner.snapshot.write() = Snapshot { index: fresh, revision: existing.revision };
         self.inner.reached.send_replace(existing.revision);
         Ok(watcher)

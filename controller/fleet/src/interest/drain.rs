@@ -120,9 +120,10 @@ impl Drains {
         let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(fresh);
         if !waiting.timed_out && now.duration_since(waiting.since) > WAIT_MAX {
             waiting.timed_out = true;
-            let reason = match offered {
-                true => "an EndpointSlice still offers this pod",
-                false => "a live node has not acknowledged this pod's removal from its endpoints",
+            let reason = if offered {
+                "an EndpointSlice still offers this pod"
+            } else {
+                "a live node has not acknowledged this pod's removal from its endpoints"
             };
             tracing::warn!(pod = %key, "{reason}, {} s after its deletion; stopping it anyway", WAIT_MAX.as_secs());
         }

@@ -168,9 +168,10 @@ impl Group {
     /// Syncs a part with the view, and wakes the affected nodes.
     fn publish(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark, woken: &mut WakeSet) {
         if self.sync_part(view, at, node, mark) {
-            match self.nodes.len() > BROADCAST_THRESHOLD {
-                true => woken.everyone = true,
-                false => woken.nodes.extend(self.nodes.iter().cloned()),
+            if self.nodes.len() > BROADCAST_THRESHOLD {
+                woken.everyone = true;
+            } else {
+                woken.nodes.extend(self.nodes.iter().cloned());
             }
         }
     }

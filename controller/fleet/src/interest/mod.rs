@@ -365,11 +365,13 @@ impl Interest {
     fn sync_removal(&mut self, context: &UpdateContext<'_>, key: &Key, woken: &mut WakeSet) {
         let volume = context.view.persistent_volumes.get(key).filter(|volume| should_reclaim(volume));
         let node = volume.and_then(|volume| LocalVolume::of(volume)).map(|local| local.node.to_owned());
+
         let before = self.removals.get(key).cloned();
         if let Some(before) = before.filter(|before| Some(before) != node.as_ref()) {
             self.removals.remove(key);
             self.publish(&before, VOLUMES, key, None, woken);
         }
+
         if let Some(node) = node
             && let Ok(object) = context.object(VOLUMES, key)
         {

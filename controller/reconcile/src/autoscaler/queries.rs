@@ -34,14 +34,17 @@ pub fn about(metric: &MetricSpec, pods: &LabelSelector) -> Option<QueryTarget> {
 pub fn of(view: &View, usage: &ClusterUsage, namespace: &str, autoscaler: &HorizontalPodAutoscaler) -> Vec<HpaQuery> {
     let reference = &autoscaler.spec.scale_target_ref;
     let mut queries: Vec<_> = target::scale_query(namespace, reference).into_iter().collect();
+
     let metrics = autoscaler.spec.metrics.iter().flatten();
     if metrics.clone().all(|metric| metric.resource.is_some() || metric.container_resource.is_some()) {
         return queries;
     }
+
     if let Ok(target) = Target::find(view, usage, namespace, reference) {
         let about = metrics.filter_map(|metric| about(metric, &target.selector));
         queries.extend(about.map(|about| HpaQuery { namespace: namespace.to_owned(), target: about }));
     }
+
     queries
 }
 

@@ -105,6 +105,7 @@ impl<'a> Report<'a> {
 
     pub fn cannot_measure(&mut self, first: &MetricError, failed: usize, total: usize) {
         self.condition("AbleToScale", true, "SucceededGetScale", GOT_SCALE.into());
+
         let MetricError { reason, description, cause } = first;
         let message = format!("the HPA was unable to compute the replica count: {cause}");
         let is_changed = self.condition("ScalingActive", false, reason, message);

@@ -107,6 +107,7 @@ fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Opti
             .filter(|dependent| dependent.key.namespace == pod.identity.key.namespace)
             .filter_map(|dependent| view.resource_claims.get(&dependent.key))
     };
+
     let named = own_claims().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
     let found =
         named.or_else(|| own_claims().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;

@@ -50,6 +50,7 @@ impl Controller for Mirrors {
         let slices = context.view.slices_of(key).into_iter();
         let managed = slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER));
         let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
+
         match endpoints_to_mirror(context.view, key) {
             Some(endpoints) => slice_set(&endpoints, key).reconcile(contents(&endpoints), &existing, &mut plan),
             None => {
@@ -58,6 +59,7 @@ impl Controller for Mirrors {
                 }
             }
         }
+
         plan
     }
 }

@@ -119,6 +119,7 @@ fn add_gateway_requests(
     let requester = &*gateway.object.identity;
     let own_namespace = gateway.object.identity.key.namespace.as_str();
     let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
+
     for listener in &gateway.listeners {
         let Some(served) = listener.served.as_ref().ok().filter(|listener| listener.protocol.terminates_tls()) else {
             continue;

@@ -142,13 +142,14 @@ fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node
     let has_family =
         |ip: &str| families.is_none_or(|families| families.iter().any(|family| (family == "IPv6") == ip.contains(':')));
     let fitting = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
-    let place = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
+
+    let to_ingress = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
         hostname: None,
         ip: Some(address.clone()),
         ip_mode: Some("VIP".into()),
         ports: Some(ports(service)),
     };
-    fitting.take((STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1)).map(place).collect()
+    fitting.take((STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1)).map(to_ingress).collect()
 }
 
 /// The Service's previous ingress points, without nodes that were deleted or excluded since.

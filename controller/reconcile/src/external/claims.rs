@@ -21,6 +21,7 @@ pub struct Claim<'a> {
 /// Applies the ownership rule. Returns the owners, and each rejected claim with the namespace that owns its host.
 pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
     claims.sort_by_key(|Claim { since, claimant, .. }| (*since, claimant.key.clone()));
+
     let mut owners = Owners::default();
     let rejected = claims.into_iter().filter_map(|claim| {
         let Claim { host, claimant, port, share_with, .. } = claim;
@@ -32,6 +33,7 @@ pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>
         });
         Some((claim, outcome.err()?))
     });
+
     let rejected = rejected.collect();
     (owners, rejected)
 }

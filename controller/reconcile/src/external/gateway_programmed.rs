@@ -87,9 +87,10 @@ fn accepted(gateway: &Gateway<'_>) -> Value {
     let rejected = gateway.listeners.iter().filter(|listener| listener.accepted().is_err());
     let rejected: Vec<_> = rejected.map(|listener| str_at(listener.spec, &["name"])).collect();
     let message = format!("not served: {}", rejected.join(", "));
-    match gateway.accepted.is_err() || rejected.is_empty() {
-        true => verdict_condition("Accepted", &gateway.accepted),
-        false => new_condition("Accepted", has_listener(gateway), "ListenersNotValid", &message),
+    if gateway.accepted.is_err() || rejected.is_empty() {
+        verdict_condition("Accepted", &gateway.accepted)
+    } else {
+        new_condition("Accepted", has_listener(gateway), "ListenersNotValid", &message)
     }
 }
 
@@ -120,10 +121,11 @@ fn programmed(gateway: &Gateway<'_>, addresses: &[IpAddr]) -> Verdict {
 
 /// Only the nodes that load a Secret can detect that its key does not match its certificate.
 fn usable(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
-    match !nodes.is_empty() && nodes.iter().all(|(_, node)| node.unusable.contains(secret)) {
-        true => fault(reason, format!("the Secret {secret} has no certificate that matches its key")),
-        false => Ok(()),
+    if !nodes.is_empty() && nodes.iter().all(|(_, node)| node.unusable.contains(secret)) {
+        return fault(reason, format!("the Secret {secret} has no certificate that matches its key"));
     }
+
+    Ok(())
 }
 
 fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
@@ -167,6 +169,7 @@ fn on_nodes(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict
     let Ok(served) = listener.accepted() else {
         return (fault("Invalid", "it is not accepted"), listener.resolved.clone());
     };
+
     let secrets = || served.secrets.iter().map(|secret| usable(secret, nodes, "InvalidCertificateRef"));
     let socket = served.socket();
     let programmed = if served.protocol.terminates_tls() && secrets().all(|secret| secret.is_err()) {
@@ -177,5 +180,6 @@ fn on_nodes(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict
         let hint = format!("check the Node condition {} and pods that use this hostPort", ingress::READY);
         fault("Pending", format!("no node serves port {socket}; {hint}"))
     };
+
     (programmed, secrets().collect::<Verdict>().and(listener.resolved.clone()))
 }

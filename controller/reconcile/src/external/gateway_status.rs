@@ -171,10 +171,12 @@ fn overlapping_claims<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) 
             *known = other;
         }
     }
+
     let mut pairs = Vec::new();
     for claim in claims {
         let hosts = wildcards_over(claim.host).chain([claim.host.to_owned()]);
         pairs.extend(hosts.filter_map(|host| Some((claim, *oldest.get(host.as_str())?))));
     }
+
     pairs
 }

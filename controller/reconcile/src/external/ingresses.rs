@@ -118,6 +118,7 @@ pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortC
     let ports = taken
         .iter()
         .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));
+
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, owner)| {
         let host = if claim.host.is_empty() { "any host" } else { claim.host };
@@ -126,6 +127,7 @@ pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortC
         );
         ("HostTaken", message)
     });
+
     ports
         .take(EVENTS_MAX)
         .chain(hosts.take(EVENTS_MAX))

@@ -57,10 +57,11 @@ fn serving_nodes<'c>(context: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
             && is_true(node, "Ready")
             && ingress::is_open(node)
     });
-    let mut found: Vec<_> =
+
+    let mut serving: Vec<_> =
         open.flat_map(|(_, node)| addresses(node).into_iter().map(move |address| (address, node))).collect();
-    found.sort_by(|(a, _), (b, _)| a.cmp(b));
-    found
+    serving.sort_by(|(a, _), (b, _)| a.cmp(b));
+    serving
 }
 
 /// Puts the virtual IP first, if one of `nodes` is a server's and can therefore hold it.

@@ -158,6 +158,7 @@ fn blocks(dependent: &Identity, owner: &Identity) -> bool {
 fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
     let mut seen = BTreeSet::new();
     let mut next = vec![object];
+
     while let Some(owner) = next.pop() {
         for dependent in
             view.dependents(&owner.uid).filter(|dependent| blocks(dependent, owner) && waits_for_dependents(dependent))
@@ -171,6 +172,7 @@ fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
             }
         }
     }
+
     false
 }
 

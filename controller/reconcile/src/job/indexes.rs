@@ -15,6 +15,7 @@ impl Indexes {
             let last = last.trim().parse::<i32>().ok()?;
             Some((first, last.min(end.saturating_sub(1)))).filter(|(first, last)| first <= last)
         };
+
         let mut indexes = Indexes::default();
         for (first, last) in text.split(',').filter_map(range) {
             indexes.insert_range(first, last);

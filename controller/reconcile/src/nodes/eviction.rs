@@ -58,11 +58,13 @@ fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
         .filter(|taint| (taint.effect == "NoExecute" || bug!("any_taint_drives_away")) && taint.key != UNREACHABLE)
         .cloned()
         .collect();
+
     if let Some(since) = lost {
         taints.retain(|taint| taint.key != NOT_READY);
         let silence = Taint { time_added: Some(Time(since)), ..Taint::default() };
         taints.push(Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..silence });
     }
+
     taints
 }
 

@@ -76,6 +76,7 @@ impl Controller for OrphanedPods {
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(pod) = context.view.pods.get(key) else { return plan };
+
         let node = pod.node.as_deref().map(|name| context.view.nodes.get(&Key::new("", name)));
         match node {
             None if pod.is_deleting() && pod.identity.finalizers.is_empty() => {
@@ -89,6 +90,7 @@ impl Controller for OrphanedPods {
             }
             _ => clear_stale_disruption(context, pod, &mut plan),
         }
+
         plan
     }
 }
@@ -171,9 +173,10 @@ fn clear_stale_disruption(context: &Context<'_>, pod: &Pod, plan: &mut Plan) {
         pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() != Some("TerminationByKubelet"));
     let Some(condition) = condition.filter(|_| pods::is_active(pod)) else { return };
     let until = condition.since.map_or(context.now, |since| after(since, DISRUPTION_TIMEOUT));
-    match until > context.now {
-        true => plan.requeue_at(until),
-        false => plan.push(pods::clear_disrupted(pod, context.now)),
+    if until > context.now {
+        plan.requeue_at(until);
+    } else {
+        plan.push(pods::clear_disrupted(pod, context.now));
     }
 }
 

@@ -75,10 +75,12 @@ impl UpdateBudget {
             false => self.recovering,
         };
         let may_delete = others < self.allowed || !pod.was_ready || bug!("stateful_update_all_at_once");
+
         if may_delete {
             self.away += usize::from(is_serving);
             self.recovering += 1;
         }
+
         may_delete
     }
 }

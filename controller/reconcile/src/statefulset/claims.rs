@@ -52,6 +52,7 @@ pub fn ensure(view: &View, state: &StatefulSetState<'_>, ordinal: i32, plan: &mu
 fn create(state: &StatefulSetState<'_>, template: &PersistentVolumeClaim, name: String) -> Action {
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
     labels.extend(state.spec.selector.match_labels.clone().unwrap_or_default());
+
     let mut meta = json!({"name": name, "namespace": state.parent.namespace(), "labels": labels});
     if let Some(annotations) = &template.metadata.annotations {
         meta["annotations"] = json!(annotations);
@@ -60,6 +61,7 @@ fn create(state: &StatefulSetState<'_>, template: &PersistentVolumeClaim, name: 
     if !owners.is_empty() {
         meta["ownerReferences"] = json!(owners);
     }
+
     let object =
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": meta, "spec": value(&template.spec)});
     Action::Create { resource: resource(), object, announce: None }

@@ -95,6 +95,7 @@ impl StatefulSetState<'_> {
     /// Whether this pod allows the next ordinal to proceed.
     fn may_pass(&self, context: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) -> bool {
         let serves = self.serves(context, pod, plan);
+
         // Do not wait for a broken, outdated pod to become ready.
         let is_waited_for = !serves && self.is_ordered() && !self.is_on_delete();
         if is_waited_for
@@ -106,6 +107,7 @@ impl StatefulSetState<'_> {
         {
             self.remove(pod, plan);
         }
+
         serves
     }
 

@@ -59,9 +59,11 @@ fn claim_created(view: &View, claim: &Key) -> Option<jiff::Timestamp> {
 fn phase(view: &View, key: &Key, volume: &PersistentVolume) -> Option<&'static str> {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let Some((reference, claim_key)) = reference.zip(claim_of(volume)) else { return Some("Available") };
+
     let is_taken = !reference.uid.as_deref().unwrap_or_default().is_empty();
     let claim = view.persistent_volume_claims.get(&claim_key);
     let claim = claim.filter(|claim| is_for(reference, &claim_key, claim.metadata.uid.as_deref()));
+
     match claim {
         Some(_) if !is_taken => Some("Available"),
         Some(claim) => (volume_name(claim) == Some(&*key.name)).then_some("Bound"),

@@ -85,6 +85,7 @@ fn validation_failed(reason: &str) -> anyhow::Error {
 async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<String>> {
     let mut authorizations = order.authorizations();
     let mut responses = Vec::new();
+
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("reading the authorizations")?;
         if authorization.status == AuthorizationStatus::Pending {
@@ -97,6 +98,7 @@ async fn challenges(order: &mut Order, are_served: bool) -> anyhow::Result<Vec<S
             }
         }
     }
+
     Ok(responses)
 }
 

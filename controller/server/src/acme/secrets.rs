@@ -38,9 +38,10 @@ pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &s
         secret["data"][*name] = base64::encode(text.as_bytes()).into();
     }
 
-    let written = match is_new {
-        true => client.create(&kind, &key.namespace, secret).await,
-        false => client.update(&kind, &key.namespace, secret).await,
+    let written = if is_new {
+        client.create(&kind, &key.namespace, secret).await
+    } else {
+        client.update(&kind, &key.namespace, secret).await
     };
     Ok(meta::resource_version(&written.with_context(|| format!("writing the Secret {key}"))?).parse()?)
 }

@@ -87,9 +87,11 @@ async fn check_health(server: &ServerState, own_status: &MachineStatus) -> Resul
     if !matches!(timeout(QUORUM_TIMEOUT, server.store.barrier()).await, Ok(Ok(()))) {
         return Err("its store has no quorum, or has not caught up".into());
     }
+
     if !own_status.has_agent {
         return Ok(());
     }
+
     let agent = on_node(server, &server.options.name, "status", Body::empty()).await;
     let agent = agent.map_err(|_| "its agent has not connected")?;
     if agent.sha256 != own_status.sha256 {

@@ -8,6 +8,7 @@ use skiff_json::json;
 pub(super) async fn warn(server: &ServerState, reason: &str, message: &str) {
     tracing::warn!("{message}");
     let Ok(client) = server.client() else { return };
+
     let metadata = json!({"generateName": format!("{}-", reason.to_lowercase()), "namespace": "default"});
     let name = &server.options.name;
     let now = format!("{:.0}", Timestamp::now());
@@ -17,5 +18,6 @@ pub(super) async fn warn(server: &ServerState, reason: &str, message: &str) {
         "type": "Warning", "reason": reason, "message": message, "source": {"component": "skiff-backup", "host": name},
         "count": 1, "firstTimestamp": now, "lastTimestamp": now,
     });
+
     skiff_manager::write_event(&client, event).await;
 }

@@ -124,9 +124,10 @@ impl<'a> Run<'a> {
         self.save(Some(&node), &name, &volume.to_string(), &|storage, password, mut options| {
             options.tags.extend(volume.folder.as_ref().map(ToString::to_string).or(volume.claim.clone()));
             let claim = volume.claim.clone().unwrap_or_default();
-            let job = match volume.is_replicated() {
-                true => Job::SaveReplicated { image: volume.directory.clone(), claim, is_idle, options },
-                false => Job::Save { directory: volume.directory.clone(), claim, options },
+            let job = if volume.is_replicated() {
+                Job::SaveReplicated { image: volume.directory.clone(), claim, is_idle, options }
+            } else {
+                Job::Save { directory: volume.directory.clone(), claim, options }
             };
 
             let mut result = node_job::run(server, &node, &*storage, password, &job, &budget);

@@ -107,6 +107,7 @@ impl ServerFiles {
     pub fn write_secret(&self, name: &str, content: &str) -> anyhow::Result<()> {
         let path = self.dir.join(name);
         let unfinished = self.dir.join(format!(".{name}.tmp"));
+
         let _guard = self.writing.lock();
         let write = || -> std::io::Result<()> {
             let mut file =
@@ -117,6 +118,7 @@ impl ServerFiles {
             // Sync the directory too, or a crash could restore the old file after others have acted on the new one.
             std::fs::File::open(&self.dir)?.sync_all()
         };
+
         write().with_context(|| format!("writing {}", path.display()))
     }
 
@@ -133,10 +135,11 @@ impl ServerFiles {
     pub fn token_keys(&self) -> anyhow::Result<Vec<String>> {
         let signing = self.token_key()?;
         let path = self.dir.join(TOKEN_KEYS);
-        let mut keys: Vec<String> = match path.exists() {
-            true => skiff_json::from_str(&self.read(TOKEN_KEYS)?)
-                .with_context(|| format!("reading {}; delete it, and the store restores it", path.display()))?,
-            false => Vec::new(),
+        let mut keys: Vec<String> = if path.exists() {
+            skiff_json::from_str(&self.read(TOKEN_KEYS)?)
+                .with_context(|| format!("reading {}; delete it, and the store restores it", path.display()))?
+        } else {
+            Vec::new()
         };
         keys.retain(|key| *key != signing);
         keys.insert(0, signing);
@@ -212,18 +215,21 @@ impl ServerFiles {
             hashes(&self.ca()?.certificate)?.into_iter().filter(|ca_hash| !now.contains(ca_hash)).collect();
         former.extend(retired.into_iter().filter(|ca_hash| !former.contains(ca_hash)).collect::<Vec<_>>());
         self.write_secret(FORMER_CA_FILE, &former.join("\n"))?;
+
         let admin_key = self.dir.join(ADMIN_KEY);
         if self.ca()?.key != pair.key && admin_key.exists() {
             std::fs::remove_file(&admin_key).with_context(|| format!("removing {}", admin_key.display()))?;
         }
+
         self.write_secret("ca.crt", &pair.certificate)?;
         self.write_secret("ca.key", &pair.key)
     }
 
     fn former_hashes(&self) -> anyhow::Result<Vec<String>> {
-        match self.dir.join(FORMER_CA_FILE).exists() {
-            true => Ok(self.read(FORMER_CA_FILE)?.lines().map(str::to_owned).collect()),
-            false => Ok(Vec::new()),
+        if self.dir.join(FORMER_CA_FILE).exists() {
+            Ok(self.read(FORMER_CA_FILE)?.lines().map(str::to_owned).collect())
+        } else {
+            Ok(Vec::new())
         }
     }
 

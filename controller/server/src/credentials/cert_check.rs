@@ -41,10 +41,11 @@ pub fn check(view: &SharedView, members: &Store, trust: &Trust, der: &[u8]) -> R
 
     let claimed = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(NODE_KEY_HASH));
     // A Node without a key hash has not been claimed.
-    match claimed.is_some() && skiff_identity::certificate_key_hash(der).as_ref() == claimed {
-        true => Ok(()),
-        false => Err(format!(
+    if claimed.is_some() && skiff_identity::certificate_key_hash(der).as_ref() == claimed {
+        Ok(())
+    } else {
+        Err(format!(
             "the node {node:?} is not known by this key: another machine has joined by that name, or its Node was recreated. Join again with a token (skiff token create)"
-        )),
+        ))
     }
 }

@@ -46,10 +46,12 @@ impl Reserved {
         let is_reserved = matches!(node, "localhost" | "kubernetes" | "kubernetes.default" | SERVER_NAME)
             || [".svc", ".cluster.local"].iter().any(|domain| node.ends_with(domain))
             || self.has(node);
+
         let is_free = |address: &IpAddr| {
             let is_service = self.services.iter().any(|range| range.contains(*address));
             !is_service && !address.is_loopback() && !address.is_unspecified() && !self.has(&address.to_string())
         };
+
         // One address per IP family.
         let addresses = addresses.iter().take(2).filter_map(|text| Some(text.parse::<IpAddr>().ok()?.to_canonical()));
         let names = if is_reserved { Vec::new() } else { vec![node.to_owned()] };

@@ -165,6 +165,7 @@ async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Statu
         let message = format!("another server has the key {id}, and this one is about to receive it; try again");
         return Err(Status::failure(409, "Conflict", message));
     }
+
     let dropped = rewrite::delete_undecryptable(server, id).await.map_err(store_status)?;
     match dropped {
         0 => Err(Status::failure(404, "NotFound", format!("no undecryptable value is encrypted with the key {id}"))),
@@ -175,13 +176,15 @@ async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Statu
 async fn write(server: &ServerState, plan: &KeyPlan, records: &KeyRecords, also: Option<Op>) -> Result<(), Status> {
     let mut txn = plan_txn(plan, records, None).map_err(Status::internal_error)?;
     txn.success.extend(also);
+
     let done = server.store.txn(txn).await.map_err(store_status)?;
-    match done.succeeded {
-        true => Ok(()),
-        false => Err(Status::failure(
+    if !done.succeeded {
+        return Err(Status::failure(
             409,
             "Conflict",
             "a concurrent request changed the keys; check the status and try again",
-        )),
+        ));
     }
+
+    Ok(())
 }

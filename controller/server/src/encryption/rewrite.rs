@@ -43,17 +43,19 @@ pub struct EncryptionCounts {
 }
 
 pub async fn count(store: &Store, prefixes: &[String]) -> Result<EncryptionCounts, skiff_store::Error> {
-    let mut found = EncryptionCounts::default();
+    let mut counts = EncryptionCounts::default();
     let mut pages = Pages::of(store);
+
     while let Some(page) = pages.next().await? {
         for kv in page {
             match sealed_with(&kv.value) {
-                Some(id) => *found.sealed.entry(id).or_default() += 1,
-                None => found.clear += usize::from(is_named(&kv, prefixes)),
+                Some(id) => *counts.sealed.entry(id).or_default() += 1,
+                None => counts.clear += usize::from(is_named(&kv, prefixes)),
             }
         }
     }
-    Ok(found)
+
+    Ok(counts)
 }
 
 fn is_named(kv: &KeyValue, prefixes: &[String]) -> bool {
@@ -124,6 +126,7 @@ pub async fn rewrite(
 pub async fn delete_undecryptable(server: &ServerState, key: KeyId) -> Result<usize, skiff_store::Error> {
     let mut dropped = 0;
     let mut pages = Pages::of(&server.store);
+
     while let Some(page) = pages.next().await? {
         for kv in page.into_iter().filter(|kv| sealed_with(&kv.value) == Some(key)) {
             if server.key_manager.ring.open(&kv.key, &kv.value).is_ok() {
@@ -138,5 +141,6 @@ pub async fn delete_undecryptable(server: &ServerState, key: KeyId) -> Result<us
             tracing::warn!(key = %String::from_utf8_lossy(&kv.key), "deleted an undecryptable value at an administrator's request");
         }
     }
+
     Ok(dropped)
 }

@@ -35,10 +35,7 @@ fn aliases(server: &ServerState) -> Vec<String> {
 }
 
 fn canonicalize(name: ImageName, aliases: &[String]) -> ImageName {
-    match aliases.contains(&name.registry) {
-        true => ImageName { registry: LOCAL_REGISTRY.into(), ..name },
-        false => name,
-    }
+    if aliases.contains(&name.registry) { ImageName { registry: LOCAL_REGISTRY.into(), ..name } } else { name }
 }
 
 /// Returns the canonical name of an image reference.

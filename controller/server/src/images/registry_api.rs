@@ -77,9 +77,11 @@ fn right(right: skiff_registry::Permission, repository: &Repository) -> Permissi
         skiff_registry::Permission::Push => "create",
         skiff_registry::Permission::Delete => "delete",
     };
+
     let local_path = repository.family.strip_prefix(LOCAL_REGISTRY).and_then(|path| path.strip_prefix('/'));
     let (namespace, name) =
         local_path.and_then(|path| path.split_once('/')).unwrap_or(("", local_path.unwrap_or(&repository.family)));
+
     Permission {
         verb: verb.into(),
         group: GROUP.into(),

@@ -110,6 +110,7 @@ fn referenced_digests(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Opti
 /// Deletes unreferenced blobs, unless an import is in progress.
 async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
     let Ok(_alone) = server.images.entering.try_write() else { return Ok(()) };
+
     let catalogue = catalog::all(&server.store).await?;
     let store = server.images.store.clone();
     let held = server.images.held.clone();
@@ -118,9 +119,11 @@ async fn collect(server: &Arc<ServerState>) -> Result<(), NodeApiError> {
         None => Ok(GcStats::default()),
     });
     let freed = freed.await?;
+
     if freed.objects > 0 {
         tracing::info!(objects = freed.objects, bytes = freed.bytes, "deleted unreferenced image data");
     }
+
     Ok(())
 }
 
@@ -209,6 +212,7 @@ pub(super) async fn record(
     let store = server.images.store.clone();
     let root = manifest.clone();
     let summary = blocking(move || store.summary(&root, None)).await?;
+
     Ok(pb::ImageRecord {
         index: String::new(),
         reference: name.to_string(),

@@ -74,9 +74,10 @@ fn rejection(document: &Document, status: &Status) -> Failure {
     let field = errors.first().map_or("", |(field, _)| field);
     let is_transient = field.is_empty() && !matches!(status.code(), 400 | 422);
     // Validation, policies and webhooks can all quote values, and more users can read events than Secrets.
-    let problem = match meta::kind(&document.value) == "Secret" && status.reason != "NotFound" {
-        true => format!("rejected with status {}; `skiff apply --dry-run server` shows why", status.code()),
-        false => errors.iter().map(|(_, message)| message.as_str()).collect::<Vec<_>>().join("; "),
+    let problem = if meta::kind(&document.value) == "Secret" && status.reason != "NotFound" {
+        format!("rejected with status {}; `skiff apply --dry-run server` shows why", status.code())
+    } else {
+        errors.iter().map(|(_, message)| message.as_str()).collect::<Vec<_>>().join("; ")
     };
     failure(document, field, &problem, is_transient)
 }

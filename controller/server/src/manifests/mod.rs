@@ -77,15 +77,18 @@ impl Directory {
     /// Reads the files that have changed and settled, and forgets deleted ones. Returns whether there were any.
     fn refresh(&mut self, root: &Path) -> bool {
         let scan = scan::scan(root);
+
         let count = self.files.len();
         self.files.retain(|path, file| scan.get(path) == Some(&file.stamp));
         let mut is_changed = self.files.len() != count;
+
         for (path, stamp) in &scan {
             if !self.files.contains_key(path) && self.last_scan.get(path) == Some(stamp) {
                 self.files.insert(path.clone(), ManifestFile::read(root, path, stamp.clone()));
                 is_changed = true;
             }
         }
+
         self.last_scan = scan;
         is_changed
     }

@@ -22,6 +22,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(30);
 pub async fn run(server: Arc<ServerState>) -> TaskResult {
     let store = &server.store;
     let started = Instant::now();
+
     while store.members().iter().any(|member| member.id == store.id() && member.learner) {
         match promote(&server).await {
             Ok(()) => tracing::info!("this server is now a voter"),
@@ -32,6 +33,7 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     Ok(())
 }
 

@@ -400,8 +400,10 @@ impl NodeClients {
             "expirationSeconds": request.expiration_seconds.max(600),
             "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": request.pod, "uid": request.pod_uid},
         }});
+
         let response =
             self.node(&node).token(&request.namespace, &request.service_account, body).await.map_err(failed)?;
+
         let token = response["status"]["token"].as_str().unwrap_or_default().to_owned();
         let expires =
             response["status"]["expirationTimestamp"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
@@ -416,6 +418,7 @@ async fn ensure_lease(client: &Client, node: &str) -> Result<(), Status> {
     if client.find(&leases, "kube-node-lease", node).await?.is_some() {
         return Ok(());
     }
+
     let uid = client.get(&*kind("", "nodes")?, "", node).await?["metadata"]["uid"].take();
     let lease = json!({
         "metadata": {"name": node, "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]},

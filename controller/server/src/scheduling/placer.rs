@@ -101,6 +101,7 @@ impl Placer {
     fn placement(&mut self, decision: Decision, elapsed: Duration) -> Option<Placement> {
         let claims: Arc<[_]> = self.scheduler.claim_writes(&decision).into();
         let has_claims = |pod| self.leading.view.read().pods.get(pod).is_some_and(|pod| !pod.devices.is_empty());
+
         match &decision {
             Decision::Unschedulable { pod, .. } if !claims.is_empty() || has_claims(pod) => {
                 self.releasing.push((pod.clone(), Arc::downgrade(&claims)))
@@ -112,6 +113,7 @@ impl Placer {
             }
             _ => {}
         }
+
         Some(Placement { leading: self.leading.clone(), client: self.client.clone(), claims, decision })
     }
 

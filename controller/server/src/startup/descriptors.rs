@@ -12,6 +12,7 @@ pub fn raise() -> u64 {
     if soft >= wanted {
         return soft;
     }
+
     match setrlimit(Resource::RLIMIT_NOFILE, wanted, hard) {
         Ok(()) => wanted,
         Err(error) => {

@@ -82,9 +82,10 @@ pub fn given_key(member: MemberId, id: KeyId) -> String {
 /// Reads the records from local state, which may be slightly stale.
 pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
     let request = RangeRequest { range: KeyRange::prefix(PREFIX), serializable: true, ..Default::default() };
-    let found = store.range(request).await?;
+    let response = store.range(request).await?;
+
     let mut records = KeyRecords::default();
-    for kv in &found.kvs {
+    for kv in &response.kvs {
         let Ok(key) = std::str::from_utf8(&kv.key) else { continue };
         if key == PLAN {
             records.plan = parse(key, &kv.value);
@@ -97,6 +98,7 @@ pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
             records.given.extend(named.zip(parse(key, &kv.value)));
         }
     }
+
     Ok(records)
 }
 

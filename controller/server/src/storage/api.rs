@@ -128,9 +128,10 @@ async fn enable(
         "the cluster has replicated volumes, but no running machine has their data; start those machines"
     );
     check_ports(server)?;
-    let candidates = match named.is_empty() {
-        true => edit::choose(candidates),
-        false => try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?,
+    let candidates = if named.is_empty() {
+        edit::choose(candidates)
+    } else {
+        try_join_all(named.into_iter().map(|machine| machines::survey(server, machine))).await?
     };
     Ok((edit::create(&candidates, size_bytes, image.unwrap_or_default())?, true))
 }

@@ -70,6 +70,7 @@ impl ExtraService for TimelineService {
         let server = self.0.clone();
         let probe = self.1.clone();
         let (request, _) = request.into_parts();
+
         Box::pin(async move {
             let response = match (request.method, request.uri.path()) {
                 (Method::GET, SERVERS) => Ok(Json(probe.report(&server).await).into_response()),

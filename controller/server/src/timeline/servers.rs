@@ -66,8 +66,10 @@ async fn probe(server: &ServerState, member: &Member, channel: Option<Channel>) 
     if member.id == server.store.id() {
         return (Probed::At(members::progress(server)), None);
     }
+
     let connect = || grpc::with_trust(&member.client_addr, server.cluster_ca.trust(), Some(&server.own)).ok();
     let Some(channel) = channel.or_else(connect) else { return (Probed::Down, None) };
+
     let mut client = grpc::client(channel.clone());
     match tokio::time::timeout(RESPONSE_TIMEOUT, client.member_progress(pb::MembersRequest {})).await {
         Ok(Ok(progress)) => (Probed::At(progress.into_inner()), Some(channel)),
@@ -89,5 +91,6 @@ fn describe(member: &Member, probed: &Probed, leader: Option<MemberId>, committe
         Probed::At(progress) => (Some(committed.saturating_sub(progress.applied_index)), progress.version.as_str()),
         Probed::Up | Probed::Down => (None, ""),
     };
+
     json!({"name": member.name, "address": member.client_addr, "role": role, "up": is_up, "lag": lag, "version": version})
 }

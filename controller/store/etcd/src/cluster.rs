@@ -56,7 +56,9 @@ impl pb::cluster_server::Cluster for EtcdApi {
             learner: request.is_learner,
             key_hash: String::new(),
         };
+
         self.store.change_members(MemberChange::Add(new)).await.map_err(error::status)?;
+
         let members = self.member_list();
         let member = members.iter().find(|member| member.id == id).cloned();
         Ok(Response::new(pb::MemberAddResponse { header: self.header(), member, members }))
@@ -83,6 +85,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
             learner: false,
             key_hash: String::new(),
         };
+
         self.store.change_members(MemberChange::Update(new)).await.map_err(error::status)?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: self.member_list() }))
     }

@@ -138,6 +138,7 @@ impl EtcdApi {
 
     fn op_response(&self, response: OpResponse, revision: Revision) -> pb::ResponseOp {
         use pb::response_op::Response;
+
         // Headers within a transaction carry only the revision.
         let header = Some(pb::ResponseHeader { revision: revision as i64, ..Default::default() });
         let response = match response {
@@ -156,6 +157,7 @@ impl EtcdApi {
                 Response::ResponseTxn(pb::TxnResponse { header, ..self.txn_response(response) })
             }
         };
+
         pb::ResponseOp { response: Some(response) }
     }
 }

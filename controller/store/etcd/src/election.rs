@@ -69,10 +69,11 @@ impl pb::election_server::Election for EtcdApi {
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(missing_leader)?;
-        match self.proclaim_at(&leader.key, leader.rev.max(0) as u64, value).await? {
-            true => Ok(Response::new(pb::ProclaimResponse { header: self.header() })),
-            false => Err(not_leader()),
+        if !self.proclaim_at(&leader.key, leader.rev.max(0) as u64, value).await? {
+            return Err(not_leader());
         }
+
+        Ok(Response::new(pb::ProclaimResponse { header: self.header() }))
     }
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {

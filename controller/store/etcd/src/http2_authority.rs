@@ -134,6 +134,7 @@ fn number(frame: &[u8], mut at: usize, bits: u32) -> Option<(u64, usize)> {
     if value < mask {
         return Some((value, at));
     }
+
     for shift in (0..28).step_by(7) {
         let byte = u64::from(*frame.get(at)?);
         at += 1;
@@ -142,6 +143,7 @@ fn number(frame: &[u8], mut at: usize, bits: u32) -> Option<(u64, usize)> {
             return Some((value, at));
         }
     }
+
     None
 }
 

@@ -8,10 +8,11 @@ use tonic::{Request, Response, Status};
 
 impl EtcdApi {
     fn check_size(&self, request: &impl prost::Message) -> Result<(), Status> {
-        match request.encoded_len() > self.settings.request_bytes_max {
-            true => Err(error::request_too_large()),
-            false => Ok(()),
+        if request.encoded_len() > self.settings.request_bytes_max {
+            return Err(error::request_too_large());
         }
+
+        Ok(())
     }
 
     pub(crate) async fn range(

@@ -91,10 +91,11 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
 
     let len = u32::from_be_bytes([a, b, c, d]) as usize;
     let message = message.split_off(PREFIX_BYTES);
-    match message.len() == len {
-        true => Ok(message),
-        false => Err(Status::internal("the request does not hold exactly one message")),
+    if message.len() != len {
+        return Err(Status::internal("the request does not hold exactly one message"));
     }
+
+    Ok(message)
 }
 
 impl Body for ResponseBody {

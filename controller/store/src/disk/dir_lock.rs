@@ -44,10 +44,11 @@ impl DirLock {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("opening {}", path.display())),
         };
-        match lock(&file, dir)? {
-            true => Ok(Some(DirLock { _file: file })),
-            false => bail!(in_use_message(dir)),
+        if !lock(&file, dir)? {
+            bail!(in_use_message(dir));
         }
+
+        Ok(Some(DirLock { _file: file }))
     }
 }
 

@@ -118,9 +118,10 @@ pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
             let quota = limits.quota_bytes;
             let is_over_quota = quota > 0 && kv.size() > quota && !machine.is_full();
             let has_space_again = machine.is_full() && (quota == 0 || kv.size() < quota / 100 * QUOTA_CLEAR_PERCENT);
-            let alarms_to_clear = match has_space_again {
-                true => machine.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace).copied().collect(),
-                false => Vec::new(),
+            let alarms_to_clear = if has_space_again {
+                machine.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace).copied().collect()
+            } else {
+                Vec::new()
             };
             Upkeep { compact_to, is_over_quota, alarms_to_clear }
         };

@@ -176,12 +176,15 @@ impl Store {
     }
 
     async fn check_caught_up(&self, id: MemberId) -> Result<(), Error> {
-        match self.has_caught_up(id).await {
-            true => Ok(()),
-            false => {
-                Err(member_error(id, MemberCode::NotInSync, "it has not caught up with the log yet; try again later"))
-            }
+        if !self.has_caught_up(id).await {
+            return Err(member_error(
+                id,
+                MemberCode::NotInSync,
+                "it has not caught up with the log yet; try again later",
+            ));
         }
+
+        Ok(())
     }
 
     async fn has_caught_up(&self, id: MemberId) -> bool {

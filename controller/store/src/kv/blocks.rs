@@ -180,6 +180,7 @@ impl Blocks {
     /// Makes a block immutable, so that readers can share it.
     fn close(&mut self, number: u32) {
         let Some(block) = self.blocks.get_mut(number) else { return };
+
         if let Memory::Open(bytes) = &mut block.memory {
             let mut bytes = std::mem::take(bytes);
             // Shrinking by a little would only leave an unusable hole.
@@ -188,6 +189,7 @@ impl Blocks {
             }
             block.memory = Memory::Full(Bytes::from_owner(Pages(bytes)));
         }
+
         self.settle_passed();
         self.free_or_queue(number);
     }
@@ -234,6 +236,7 @@ impl Blocks {
         if block.in_history || block.is_sparse {
             return;
         }
+
         if block.live == 0 {
             self.blocks.remove(number);
         } else if block.live * 3 < bytes.len() * 2 {

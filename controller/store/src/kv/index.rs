@@ -76,9 +76,10 @@ impl Leaf {
         upper.extend(self, places);
         self.places.shrink_to_fit();
 
-        match place <= split && split < leaf_keys {
-            true => self.places.insert(place, at),
-            false => upper.places.insert(place - split, at),
+        if place <= split && split < leaf_keys {
+            self.places.insert(place, at);
+        } else {
+            upper.places.insert(place - split, at);
         }
         Some(upper)
     }

@@ -88,9 +88,10 @@ impl Kv {
         let mut places: Vec<_> = pairs.iter().map(|_| RecordRef::default()).collect();
         let mut changes = Vec::new();
         for (pair, place) in pairs.iter().zip(&mut places) {
-            match pair.mod_revision > self.compacted {
-                true => changes.push((pair, place)),
-                false => *place = self.blocks.settle(&Record::of(pair)),
+            if pair.mod_revision > self.compacted {
+                changes.push((pair, place));
+            } else {
+                *place = self.blocks.settle(&Record::of(pair));
             }
         }
 

@@ -115,6 +115,7 @@ fn push_number(to: &mut Vec<u8>, mut number: u64) {
 fn take_number(from: &mut &[u8]) -> u64 {
     let mut number = 0;
     let mut shift = 0;
+
     while let Some((byte, rest)) = from.split_first() {
         *from = rest;
         number |= u64::from(byte & 0x7f) << shift;
@@ -123,6 +124,7 @@ fn take_number(from: &mut &[u8]) -> u64 {
         }
         shift += 7;
     }
+
     number
 }
 

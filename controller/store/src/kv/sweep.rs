@@ -95,6 +95,7 @@ impl Kv {
     pub fn chunk_after(&self, after: Option<&Bytes>, max: usize, at: Revision) -> (Vec<Arc<KeyValue>>, Option<Bytes>) {
         // The successor of a key is that key followed by a zero byte.
         let from = after.map_or_else(Vec::new, |after| [&after[..], &[0]].concat());
+
         let mut pairs = Vec::new();
         let mut last = None;
         for versions in self.index.range(&self.blocks, &from, None).take(max) {
@@ -104,6 +105,7 @@ impl Kv {
             );
             last = versions.last();
         }
+
         (pairs, last.map(|at| Bytes::copy_from_slice(self.blocks.key(*at))))
     }
 }

@@ -91,9 +91,10 @@ impl Index {
         sink.joined.insert(range.clone(), token);
 
         let subscription = Subscription { feed, token };
-        match range.is_single() {
-            true => self.keys.entry(range.start.clone()).or_default().push(subscription),
-            false => self.ranges.entry((range.start.clone(), range.end.clone())).or_default().push(subscription),
+        if range.is_single() {
+            self.keys.entry(range.start.clone()).or_default().push(subscription);
+        } else {
+            self.ranges.entry((range.start.clone(), range.end.clone())).or_default().push(subscription);
         }
         Some(token)
     }

@@ -168,9 +168,10 @@ impl RaftThread {
         self.flush()?;
         loop {
             // Any input still ends the wait, and brings the tick that is due.
-            let wait = match self.replica.leads_without_peers() {
-                true => WAIT_WITHOUT_PEERS,
-                false => next_tick.saturating_duration_since(Instant::now()),
+            let wait = if self.replica.leads_without_peers() {
+                WAIT_WITHOUT_PEERS
+            } else {
+                next_tick.saturating_duration_since(Instant::now())
             };
             let mut wake = match inbox.recv_timeout(wait) {
                 Ok(wake) => Some(wake),

@@ -96,10 +96,7 @@ impl PendingProposals {
             }
 
             if now_ms >= entry.deadline_ms {
-                let error = match entry.ever_sent {
-                    true => Error::Unknown("timed out".into()),
-                    false => Error::NoLeader,
-                };
+                let error = if entry.ever_sent { Error::Unknown("timed out".into()) } else { Error::NoLeader };
                 let _ = entry.reply.send(Err(error));
                 continue;
             }
@@ -125,9 +122,10 @@ impl PendingProposals {
             if fence != 0 && term > fence {
                 if let Some(waiting) = self.waiting.remove(&sequence) {
                     // A command sent during its term may be in the log and still be applied.
-                    let error = match waiting.ever_sent && !bug!("sent_work_called_fenced") {
-                        true => Error::Unknown(format!("term {fence} ended while it was in flight")),
-                        false => Error::Fenced { fence, term },
+                    let error = if waiting.ever_sent && !bug!("sent_work_called_fenced") {
+                        Error::Unknown(format!("term {fence} ended while it was in flight"))
+                    } else {
+                        Error::Fenced { fence, term }
                     };
                     let _ = waiting.reply.send(Err(error));
                 }

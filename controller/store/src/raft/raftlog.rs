@@ -197,6 +197,7 @@ impl Storage for RaftLog {
         if index < self.base.0 {
             return Err(Error::Store(StorageError::Compacted));
         }
+
         match self.entries.get((index - self.base.0 - 1) as usize) {
             Some(entry) => Ok(entry.term),
             None => Err(Error::Store(StorageError::Unavailable)),

@@ -181,9 +181,10 @@ impl Replica {
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 256,
             check_quorum: true,
-            read_only_option: match bug!("read_index_without_quorum") {
-                true => raft::ReadOnlyOption::LeaseBased,
-                false => raft::ReadOnlyOption::Safe,
+            read_only_option: if bug!("read_index_without_quorum") {
+                raft::ReadOnlyOption::LeaseBased
+            } else {
+                raft::ReadOnlyOption::Safe
             },
             pre_vote: true,
             max_uncommitted_size: 64 << 20,

@@ -130,12 +130,13 @@ impl Shared {
         }
 
         let member = format_args!("{:x}", self.id);
-        match is_full {
-            true => tracing::error!(
+        if is_full {
+            tracing::error!(
                 member,
                 "the disk of the store's log is full: new values are rejected while this member leads, and other writes continue while the log has space. Free disk space; no other action is needed"
-            ),
-            false => tracing::info!(member, "the disk of the store's log has free space again"),
+            );
+        } else {
+            tracing::info!(member, "the disk of the store's log has free space again");
         }
     }
 

@@ -56,9 +56,10 @@ pub const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<DiskTask>) -> Result<(), String> {
     let shared = writer.shared.clone();
     loop {
-        let first = match writer.is_waiting() {
-            false => skiff_daemon::memory::receive(queue).ok_or(RecvTimeoutError::Disconnected),
-            true => queue.recv_timeout(DISK_FULL_POLL_INTERVAL),
+        let first = if writer.is_waiting() {
+            queue.recv_timeout(DISK_FULL_POLL_INTERVAL)
+        } else {
+            skiff_daemon::memory::receive(queue).ok_or(RecvTimeoutError::Disconnected)
         };
         match first {
             Ok(first) => shared.write_timer.time(|| writer.round(Some(first), queue))?,

@@ -287,6 +287,7 @@ impl Peer for PeerService {
 
     async fn leases(&self, request: Request<pb::LeasesRequest>) -> Result<Response<pb::LeasesAnswer>, Status> {
         self.check_member(key_of(&request).as_ref())?;
+
         let request = request.into_inner();
         let reply = match self.store.lead_leases(&request.ids, request.renew).await {
             Ok(times) => {
@@ -298,6 +299,7 @@ impl Peer for PeerService {
             }
             Err(_) => pb::LeasesAnswer { refused: true, times: Vec::new() },
         };
+
         Ok(Response::new(reply))
     }
 

@@ -474,6 +474,7 @@ impl Store {
         let shared = self.shared();
         let machine = shared.read_machine();
         let leadership = shared.leadership.borrow();
+
         let mut text = String::new();
         let mut line = |name, help, value| text.push_str(&metric(name, help, value));
         line("skiff_store_revision", "The revision applied here.", machine.kv.revision());
@@ -492,6 +493,7 @@ impl Store {
         line("skiff_store_leases", "Active leases.", machine.kv.leases().count() as u64);
         line("skiff_store_term", "The Raft term.", leadership.term);
         line("skiff_store_applied_index", "The last applied entry.", machine.index);
+
         text
     }
 
@@ -502,6 +504,7 @@ impl Store {
         let mut line = |name, help, count: &AtomicU64| {
             text.push_str(&metric(name, help, count.load(Ordering::Relaxed)));
         };
+
         line("skiff_store_proposals_total", "Writes proposed on this member.", &counters.proposals);
         line("skiff_store_syncs_total", "Batches written to disk.", &counters.syncs);
         line("skiff_store_entries_total", "Entries written to disk.", &counters.entries);
@@ -531,6 +534,7 @@ impl Store {
             "Bytes of snapshots received from other members.",
             &counters.snapshot_received_bytes,
         );
+
         text
     }
 }

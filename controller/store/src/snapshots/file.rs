@@ -198,9 +198,10 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
         }));
 
         if chunk.last {
-            return match chunk.total == pairs.len() as u64 {
-                true => Ok((header, pairs)),
-                false => Err(format!("{} pairs where {} were written", pairs.len(), chunk.total)),
+            return if chunk.total == pairs.len() as u64 {
+                Ok((header, pairs))
+            } else {
+                Err(format!("{} pairs where {} were written", pairs.len(), chunk.total))
             };
         }
     }

@@ -350,11 +350,10 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
     let is_end =
         pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
     let found = SnapshotId { index: header.index, term: header.term, size: at, sum: sum.finalize() };
-    match found == *identity && is_end {
-        true => Ok(()),
-        false => {
-            Err(mismatch(format!("found {found:?} (final record present: {is_end}), but {identity:?} was offered")))
-        }
+    if found == *identity && is_end {
+        Ok(())
+    } else {
+        Err(mismatch(format!("found {found:?} (final record present: {is_end}), but {identity:?} was offered")))
     }
 }
 

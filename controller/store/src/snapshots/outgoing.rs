@@ -66,6 +66,7 @@ fn identify(disk: &dyn Disk, index: u64, term: u64) -> io::Result<SnapshotId> {
     let mut buffer = vec![0; 64 << 10];
     let mut sum = crc32fast::Hasher::new();
     let mut size = 0;
+
     loop {
         let count = file.read(&mut buffer)?;
         if count == 0 {

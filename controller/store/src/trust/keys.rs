@@ -43,10 +43,11 @@ impl KeyBindings<'_> {
 
     /// Rejects the key of a removed member.
     fn check_not_removed(&self, key: &str) -> Result<(), String> {
-        match self.removed.iter().any(|removed| removed == key) && self.owner(key).is_none() {
-            true => Err(REMOVED.into()),
-            false => Ok(()),
+        if self.removed.iter().any(|removed| removed == key) && self.owner(key).is_none() {
+            return Err(REMOVED.into());
         }
+
+        Ok(())
     }
 
     /// Checks that the holder of `key` may act as member `id`.
@@ -66,9 +67,10 @@ impl KeyBindings<'_> {
     /// Checks that the holder of `key` is a member. An unknown key is accepted while any member has no recorded key.
     pub fn authorize_member(&self, key: &str) -> Result<(), String> {
         self.check_not_removed(key)?;
-        match self.owner(key).is_some() || self.members.values().any(|member| member.key_hash.is_empty()) {
-            true => Ok(()),
-            false => Err("the certificate's key belongs to no member of the group".into()),
+        if self.owner(key).is_some() || self.members.values().any(|member| member.key_hash.is_empty()) {
+            Ok(())
+        } else {
+            Err("the certificate's key belongs to no member of the group".into())
         }
     }
 }

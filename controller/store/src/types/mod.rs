@@ -53,6 +53,7 @@ impl KeyRange {
         if start.is_empty() {
             return KeyRange { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
         }
+
         let end = match start.iter().rposition(|byte| *byte != 0xff) {
             Some(last) => {
                 let mut end = start[..=last].to_vec();
@@ -61,6 +62,7 @@ impl KeyRange {
             }
             None => Bytes::from_static(&[0]),
         };
+
         KeyRange { start, end }
     }
 

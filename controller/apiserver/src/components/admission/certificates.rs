@@ -27,6 +27,7 @@ pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
     if !is_request(admission) || admission.operation != Operation::Update || !matches!(sub, "approval" | "status") {
         return;
     }
+
     let before = admission.old.map(|old| meta::list_at(old, &["status", "conditions"]).to_vec()).unwrap_or_default();
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter(|condition| condition.is_object()) {

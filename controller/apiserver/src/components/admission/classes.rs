@@ -88,11 +88,12 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
     let key =
         keys::object_of("storage.k8s.io", "storageclasses", "", meta::str_at(object, &["spec", "storageClassName"]));
     let class = admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|class| class.decode());
-    match class.is_some_and(|class| meta::bool_at(&class, &["allowVolumeExpansion"])) {
-        true => Ok(()),
-        false => reject(
+    if class.is_some_and(|class| meta::bool_at(&class, &["allowVolumeExpansion"])) {
+        Ok(())
+    } else {
+        reject(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
-        ),
+        )
     }
 }
 
@@ -183,6 +184,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
     let is_new_pod =
         admission.operation == Operation::Create && call.kind.is("", "Pod") && call.info.subresource.is_empty();
     let Some(pod_overhead) = meta::at(pod, &["spec", "overhead"]).filter(|_| is_new_pod) else { return Ok(()) };
+
     let class = match meta::str_at(pod, &["spec", "runtimeClassName"]) {
         "" => None,
         name => {
@@ -190,6 +192,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
             admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|class| class.decode())
         }
     };
+
     let reason = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
         Some(fixed) if fixed == pod_overhead => return Ok(()),
         Some(_) => "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",

@@ -40,9 +40,10 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
     }
 
     let now = context.now().as_second();
-    let recent = match is_own && !wanted.is_subset(&old_names) {
-        true => recent_claims(context, call.key_namespace(), now).await?,
-        false => BTreeMap::new(),
+    let recent = if is_own && !wanted.is_subset(&old_names) {
+        recent_claims(context, call.key_namespace(), now).await?
+    } else {
+        BTreeMap::new()
     };
 
     claim_times::remove(object, kind);
@@ -104,6 +105,7 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
     let ingresses = context.scan(&keys::prefix_of(NETWORKING, "ingresses")).await?;
     let texts = ingresses.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.value).ok());
     let candidates = texts.filter(|text| text.contains(&second) || text.contains(CLAIMED_AT));
+
     let mut recent = BTreeMap::new();
     for other in candidates.filter_map(|text| skiff_json::from_str::<Value>(text).ok()) {
         let times = times(&other);
@@ -116,5 +118,6 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
             }
         }
     }
+
     Ok(recent)
 }

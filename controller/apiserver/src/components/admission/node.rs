@@ -180,17 +180,21 @@ fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
     if let Some(reason) = on_node(node, old, "update pod status for pods") {
         return Some(reason);
     }
+
     let map = |fields: Option<&Map>| fields.cloned().unwrap_or_default();
     if map(meta::labels(new)) != map(meta::labels(old)) {
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }
+
     let claims = |object: &Value| meta::list_at(object, &["status", "resourceClaimStatuses"]).to_vec();
     if claims(new) != claims(old) {
         return Some(format!("node {node:?} cannot update resource claim statues"));
     }
+
     if meta::owner_references(new) != meta::owner_references(old) || meta::finalizers(new) != meta::finalizers(old) {
         return Some(format!("node {node:?} cannot update owners or finalizers through pod status"));
     }
+
     None
 }
 
@@ -235,9 +239,11 @@ fn certificate(node: &str, request: &Value) -> Option<String> {
 /// The common name and organizations in a certificate request.
 pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
     use x509_parser::prelude::{FromDer, X509CertificationRequest};
+
     let pem = skiff_types::base64::decode(meta::str_at(request, &["spec", "request"]))?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
+
     let subject = &request.certification_request_info.subject;
     let name = subject.iter_common_name().next()?.as_str().ok()?.to_string();
     let groups = subject
@@ -245,6 +251,7 @@ pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
         .map(|organization| organization.as_str().map(String::from))
         .collect::<Result<_, _>>()
         .ok()?;
+
     Some((name, groups))
 }
 

@@ -128,6 +128,7 @@ impl PluginConfiguration {
     /// `from` is the parent configuration file, against which relative paths are resolved.
     fn selectors(self, from: &Path) -> anyhow::Result<BTreeMap<String, Labels>> {
         anyhow::ensure!(self.name == "PodNodeSelector", "only PodNodeSelector accepts a configuration");
+
         let config = match (self.configuration, self.path) {
             (Some(config), _) => config,
             (None, Some(path)) => {
@@ -136,6 +137,7 @@ impl PluginConfiguration {
             }
             (None, None) => NodeSelectors::default(),
         };
+
         let read = |(name, text): (String, String)| {
             let labels = labels(&text).map_err(|reason| anyhow::anyhow!("{name}: {reason}"))?;
             Ok((name, labels))
@@ -205,9 +207,10 @@ pub(super) fn select_nodes(pod: &Value, required: &Labels, allowed: &Labels) -> 
     }
     pod_selector.extend(required.iter().map(|(key, value)| (key.clone(), json!(value))));
     let is_allowed = |(key, value): (&String, &Value)| allowed.get(key).is_some_and(|allowed| value == allowed);
-    match allowed.is_empty() || pod_selector.iter().all(is_allowed) {
-        true => Ok(pod_selector),
-        false => Err("pod node label selector labels conflict with its namespace whitelist"),
+    if allowed.is_empty() || pod_selector.iter().all(is_allowed) {
+        Ok(pod_selector)
+    } else {
+        Err("pod node label selector labels conflict with its namespace whitelist")
     }
 }
 

@@ -43,6 +43,7 @@ pub fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
     if !is_enforced || !adds_image(pod, admission.old) {
         return Ok(());
     }
+
     for list in CONTAINERS {
         for (index, container) in meta::list_at(pod, &["spec", list]).iter().enumerate() {
             let policy = meta::str_at(container, &["imagePullPolicy"]);
@@ -54,5 +55,6 @@ pub fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
             }
         }
     }
+
     Ok(())
 }

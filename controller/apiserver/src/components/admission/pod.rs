@@ -196,6 +196,7 @@ fn credentials_of(pod: &Value) -> Option<&'static str> {
     let bare = json!({"spec": pod["spec"]});
     let volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
     let mut sources = volumes.flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
+
     if !meta::str_at(pod, &["spec", "serviceAccountName"]).is_empty() {
         Some("service accounts")
     } else if used_by("", &bare).into_iter().any(|(resource, ..)| resource == "secrets") {

@@ -80,6 +80,7 @@ impl Index for Tables {
         let Some((resource, name)) = key.split_once('/') else { return };
         let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let object = object.as_ref();
+
         match resource {
             "validatingadmissionpolicies" => self.validating.put(name, object.map(ValidatingPolicy::read)),
             "validatingadmissionpolicybindings" => self.validating.bind(name, object),
@@ -87,6 +88,7 @@ impl Index for Tables {
             "mutatingadmissionpolicybindings" => self.mutating.bind(name, object),
             _ => return,
         }
+
         self.active =
             Arc::new(ActivePolicies { validating: self.validating.active(), mutating: self.mutating.active() });
     }

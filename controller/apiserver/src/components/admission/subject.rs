@@ -163,10 +163,7 @@ impl<'a> Subject<'a> {
 
     /// Converts an object to the version that a webhook or policy matched.
     pub async fn convert_to(&self, kind: &Kind, object: &Value) -> Result<Value, Status> {
-        match self.has_own_kind() {
-            true => Ok(object.clone()),
-            false => convert::value(&self.chain.converter, kind, object).await,
-        }
+        if self.has_own_kind() { Ok(object.clone()) } else { convert::value(&self.chain.converter, kind, object).await }
     }
 
     /// Whether the subresource has its own kind, such as Binding, Scale or PodExecOptions.

@@ -77,14 +77,17 @@ async fn fetch_documents(aggregator: &Aggregator, service: &ApiService) -> Resul
         json_of(aggregator, service, "/openapi/v3"),
         json_of(aggregator, service, "/openapi/v2"),
     );
+
     let resources = aggregation::entries(&listed?, &service.group, &service.version);
+
     // An older server has no OpenAPI v3 document, and a minimal one has no OpenAPI at all.
     let v3 = v3.unwrap_or_default();
     let v2 = v2.unwrap_or_default();
-    let place = v3["paths"].get(path.trim_start_matches('/'));
-    let openapi = place.and_then(|place| place["serverRelativeURL"].as_str()).map(str::to_owned);
+    let entry = v3["paths"].get(path.trim_start_matches('/'));
+    let openapi = entry.and_then(|entry| entry["serverRelativeURL"].as_str()).map(str::to_owned);
     let openapi_v2 = extract_group(v2, &path);
     let tag = documents::hash(openapi_v2.to_string().as_bytes());
+
     Ok(GroupDocuments { resources, openapi, openapi_v2, tag })
 }
 

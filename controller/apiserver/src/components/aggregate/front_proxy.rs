@@ -46,6 +46,7 @@ impl FrontProxy {
         if let Some(credentials) = cached.as_ref().filter(|credentials| !credentials.own.pair().renewal_due()) {
             return Ok(credentials.clone());
         }
+
         let failed = |error: &dyn std::fmt::Display| {
             Status::service_unavailable(format!("failed to issue the front proxy certificate: {error}"))
         };
@@ -53,6 +54,7 @@ impl FrontProxy {
         let pair = ca.issue(&Subject::User { name: NAME.into(), group: None }).map_err(|error| failed(&error))?;
         let client_cert = ReloadableCert::new(pair).map_err(|error| failed(&error))?;
         let credentials = Arc::new(ProxyCredentials { authority: ca.certificate().to_owned(), own: client_cert });
+
         *cached = Some(credentials.clone());
         Ok(credentials)
     }

@@ -31,6 +31,7 @@ pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace:
         }
         Ok::<_, String>(())
     });
+
     let to_status = |reason| Status::service_unavailable(format!("cannot delete namespace {namespace} yet: {reason}"));
     try_join_all(emptied).await.map(drop).map_err(to_status)
 }
@@ -68,14 +69,11 @@ async fn delete_all(
         return Ok(());
     }
 
-    match has_delete_collection {
-        true => {
-            send(Method::DELETE, path).await?;
-        }
-        false => {
-            for name in &names {
-                send(Method::DELETE, &format!("{path}/{name}")).await?;
-            }
+    if has_delete_collection {
+        send(Method::DELETE, path).await?;
+    } else {
+        for name in &names {
+            send(Method::DELETE, &format!("{path}/{name}")).await?;
         }
     }
 

@@ -18,18 +18,23 @@ use std::sync::Arc;
 
 /// The APIService whose server handles a request, if it is not handled locally.
 pub async fn backend_for(aggregator: &Aggregator, info: &RequestInfo) -> Result<Option<Arc<ApiService>>, Status> {
-    let lookup = || match info.is_resource {
-        true => aggregator.services.backend_for(&info.group, &info.version),
-        false => aggregator.services.backend_for_path(&info.path),
+    let lookup = || {
+        if info.is_resource {
+            aggregator.services.backend_for(&info.group, &info.version)
+        } else {
+            aggregator.services.backend_for_path(&info.path)
+        }
     };
-    let found = lookup();
-    let is_settled = match &found {
+
+    let backend = lookup();
+    let is_settled = match &backend {
         Some(service) => service.is_available,
         None => !info.is_resource || aggregator.context.kinds().has_group(&info.group, &info.version),
     };
     if is_settled {
-        return Ok(found);
+        return Ok(backend);
     }
+
     // The APIService may have just been created or become available, so catch up before failing.
     aggregator.services.reach(&aggregator.context.store).await?;
     Ok(lookup())

@@ -41,10 +41,12 @@ impl Index for Table {
                 return tracing::error!("failed to parse APIService {name}: {error}; keeping the previous version");
             }
         }
+
         match self.by_name.get(name).filter(|service| is_delegated(service)) {
             Some(service) => OUTAGES.add(&[("name", name)], u64::from(was_available && !service.is_available)),
             None => OUTAGES.forget("name", name),
         }
+
         // The built-in resource metrics stand in while metrics-server is unavailable.
         let is_aggregated = |service: &&Arc<ApiService>| {
             is_delegated(service) && (service.is_available || service.name != "v1beta1.metrics.k8s.io")

@@ -52,9 +52,10 @@ impl CapturedBody {
     /// Captures a patch or DeleteOptions as sent.
     pub fn body(&mut self, bytes: &[u8], media: &str) {
         if self.wants_objects() && !bytes.is_empty() {
-            self.object = match media.ends_with("yaml") {
-                true => yaml(bytes).ok().map(|document| document.value),
-                false => skiff_json::from_slice(bytes).ok(),
+            self.object = if media.ends_with("yaml") {
+                yaml(bytes).ok().map(|document| document.value)
+            } else {
+                skiff_json::from_slice(bytes).ok()
             };
         }
     }

@@ -101,16 +101,19 @@ impl Log {
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         let PathParts { folder, stem, extension } = split_path(&self.path);
         let names = (0..).map(|later| now + SignedDuration::from_millis(later));
-        let mut full = names.map(|at| folder.join(format!("{stem}-{}{extension}", at.strftime(STAMP))));
+        let mut full = names.map(|time| folder.join(format!("{stem}-{}{extension}", time.strftime(STAMP))));
         if let Some(free) = full.find(|name| !name.exists()) {
             fs::rename(&self.path, free)?;
         }
+
         self.file = open(&self.path)?;
         self.bytes = 0;
+
         let names = fs::read_dir(&folder)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         for name in find_outdated(names.collect(), (&stem, &extension), self.rotation, now) {
             fs::remove_file(folder.join(name))?;
         }
+
         Ok(())
     }
 }
@@ -142,8 +145,10 @@ fn find_outdated(
         let at = jiff::civil::DateTime::strptime(STAMP, stamp).ok()?;
         Some(at.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
     };
+
     let mut full: Vec<(Timestamp, String)> = names.into_iter().filter_map(|name| Some((time(&name)?, name))).collect();
     full.sort();
+
     let oldest = now - SignedDuration::from_hours(24 * i64::from(rotation.days_max));
     let is_outdated = |(newer, (at, _)): &(usize, (Timestamp, String))| {
         rotation.backups_max > 0 && *newer >= rotation.backups_max || rotation.days_max > 0 && *at < oldest

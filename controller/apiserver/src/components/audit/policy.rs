@@ -130,11 +130,13 @@ impl Rule {
         if !matches_user || !matches_any(&self.verbs, &info.verb) {
             return false;
         }
+
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
             return info.is_resource
                 && matches_any(&self.namespaces, &info.namespace)
                 && (self.resources.is_empty() || self.resources.iter().any(|group| group.matches(info)));
         }
+
         let is_path = |url: &String| {
             url == &info.path || url.strip_suffix('*').is_some_and(|prefix| info.path.starts_with(prefix))
         };

@@ -233,16 +233,15 @@ impl Drop for AuditRecord {
             return self.emit(Stage::ResponseComplete);
         }
 
-        let (stage, status) = match std::thread::panicking() {
-            true => (
+        let (stage, status) = if std::thread::panicking() {
+            (
                 Stage::Panic,
                 json!({"metadata": {}, "status": "Failure", "message": "APIServer panic'd", "reason": "InternalError", "code": 500}),
-            ),
-            false => {
-                let status =
-                    json!({"metadata": {}, "status": "Success", "message": "Connection closed early", "code": 200});
-                (Stage::ResponseComplete, status)
-            }
+            )
+        } else {
+            let status =
+                json!({"metadata": {}, "status": "Success", "message": "Connection closed early", "code": 200});
+            (Stage::ResponseComplete, status)
         };
         self.event.response_status = Some(status);
         self.emit(stage);

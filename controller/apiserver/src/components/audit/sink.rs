@@ -74,6 +74,7 @@ impl Audit {
 
     pub fn emit(&self, event: &mut Event) {
         self.0.events.fetch_add(1, Ordering::Relaxed);
+
         let mut text = skiff_json::to_vec(event).unwrap_or_default();
         if text.len() > EVENT_BYTES_MAX {
             event.request_object = None;
@@ -81,6 +82,7 @@ impl Audit {
             event.annotations.insert(TRUNCATED.into(), "true".into());
             text = skiff_json::to_vec(event).unwrap_or_default();
         }
+
         let text = Bytes::from(text);
         for queue in [&self.0.log, &self.0.hook].into_iter().flatten() {
             queue.put(text.clone());

@@ -69,9 +69,10 @@ pub async fn authenticate(
             let (user, audiences) = user_of_token(auth, &token).await?.ok_or_else(Status::unauthorized)?;
             // Reject a token for another audience, even if its signature is valid.
             let server_audiences = default_audiences(auth);
-            match audiences.iter().any(|audience| server_audiences.contains(audience)) {
-                true => Ok(user),
-                false => Err(Status::unauthorized()),
+            if audiences.iter().any(|audience| server_audiences.contains(audience)) {
+                Ok(user)
+            } else {
+                Err(Status::unauthorized())
             }
         }
         None if auth.context.config.anonymous && auth.issuers.allows_anonymous(path) => Ok(UserInfo::anonymous()),
@@ -120,9 +121,10 @@ pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(
 
 /// The audiences of tokens that specify none.
 pub fn default_audiences(auth: &Authenticator) -> Vec<String> {
-    match auth.context.config.audiences.is_empty() {
-        true => vec![auth.context.config.tokens.issuer().to_string()],
-        false => auth.context.config.audiences.clone(),
+    if auth.context.config.audiences.is_empty() {
+        vec![auth.context.config.tokens.issuer().to_string()]
+    } else {
+        auth.context.config.audiences.clone()
     }
 }
 

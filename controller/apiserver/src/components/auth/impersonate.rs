@@ -32,12 +32,14 @@ impl ImpersonationTarget {
             headers.get_all(name).iter().map(|value| text(name, value)).collect()
         };
         let first = |name: &str| Ok::<_, Status>(texts(name)?.into_iter().next().unwrap_or_default());
+
         let mut extra = BTreeMap::<String, Vec<String>>::new();
         for (key, value) in headers {
             if let Some(field) = key.as_str().strip_prefix("impersonate-extra-") {
                 extra.entry(percent_decode(field)).or_default().push(text(key.as_str(), value)?);
             }
         }
+
         let name = first("impersonate-user")?;
         let uid = first("impersonate-uid")?;
         Ok(ImpersonationTarget { name, uid, groups: texts("impersonate-group")?, extra })

@@ -90,6 +90,7 @@ impl Mode {
         let is_name_only = target.uid.is_empty() && target.groups.is_empty() && target.extra.is_empty();
         let node = node(&target.name);
         let is_account = account(&target.name).is_some();
+
         match self {
             Mode::AssociatedNode => {
                 let node_names = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();
@@ -197,11 +198,13 @@ impl Mode {
         } else if matches!(self, Mode::AssociatedNode | Mode::ArbitraryNode) {
             groups = vec![NODES.into()];
         }
+
         let mut user = UserInfo { name, uid, groups, extra };
         let implied = if user.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
         if !user.is_in(implied) && !user.is_in(UNAUTHENTICATED) {
             user.groups.push(implied.into());
         }
+
         user
     }
 }

@@ -15,11 +15,13 @@ pub async fn has_certificate(context: &Context, node: &str, namespace: &str, sec
     let read = async |group: &str, resource: &str, name: &str| {
         context.read_key(&keys::object_of(group, resource, "", name), Consistency::Linearizable).await
     };
+
     if context.config.disabled.ingress
         || !read("", "nodes", node).await?.is_some_and(|node| ingress::node_serves(&node.bytes))
     {
         return Ok(false);
     }
+
     let ingresses = context.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;
     for class in ingresses.kvs.iter().filter_map(|kv| ingress::class_with_secret(&kv.value, secret)) {
         let class = read(GROUP, "ingressclasses", &class).await?;
@@ -27,5 +29,6 @@ pub async fn has_certificate(context: &Context, node: &str, namespace: &str, sec
             return Ok(true);
         }
     }
+
     Ok(false)
 }

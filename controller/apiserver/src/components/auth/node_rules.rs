@@ -42,11 +42,13 @@ pub async fn decide(
                 unrelated()
             }
         }
-        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(context, node, &attributes.name).await?
-        {
-            true => Ok(()),
-            false => unrelated(),
-        },
+        Rule::IfUsed("volumeattachments") => {
+            if node_volumes::has_attachment(context, node, &attributes.name).await? {
+                Ok(())
+            } else {
+                unrelated()
+            }
+        }
         Rule::IfUsed(resource) => {
             let namespace = &attributes.namespace;
             let name = &attributes.name;
@@ -65,6 +67,7 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
             context.read_key(&keys::object_of("", resource, namespace, name), Consistency::Linearizable).await?;
         Ok::<Value, Status>(found.map(|stored| stored.decode()).unwrap_or_default())
     };
+
     let volume = read("persistentvolumes", "", name).await?;
     let claim_field = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
     let namespace = claim_field("namespace");
@@ -72,6 +75,7 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
     if claim.is_empty() || !pods.uses(&context.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
         return Ok(false);
     }
+
     let bound = read("persistentvolumeclaims", &namespace, &claim).await?;
     Ok(meta::str_at(&bound, &["spec", "volumeName"]) == name)
 }
@@ -98,10 +102,13 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
             allow_if(verb == "deletecollection" && attributes.fields.required("spec.nodeName") == Some(node))
         }
         ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
-        ("", "serviceaccounts", "token") => match verb == "create" && !attributes.name.is_empty() {
-            true => Rule::IfUsed("serviceaccounts"),
-            false => deny("can only create tokens for individual service accounts"),
-        },
+        ("", "serviceaccounts", "token") => {
+            if verb == "create" && !attributes.name.is_empty() {
+                Rule::IfUsed("serviceaccounts")
+            } else {
+                deny("can only create tokens for individual service accounts")
+            }
+        }
         ("coordination.k8s.io", "leases", _) => lease(node, attributes),
         ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
         ("storage.k8s.io", "csinodes", "") => csi_node(node, attributes),
@@ -110,10 +117,13 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
         ("", "nodes" | "pods", "status") => allow_if(is_write),
         ("", "pods", "") => match verb {
             "get" => Rule::IfUsed("pods"),
-            "list" | "watch" => match attributes.fields.required("spec.nodeName") == Some(node) {
-                true => Rule::Allow,
-                false => deny("can only list/watch pods with spec.nodeName field selector"),
-            },
+            "list" | "watch" => {
+                if attributes.fields.required("spec.nodeName") == Some(node) {
+                    Rule::Allow
+                } else {
+                    deny("can only list/watch pods with spec.nodeName field selector")
+                }
+            }
             _ => allow_if(matches!(verb, "create" | "delete")),
         },
         ("", "pods", "eviction") => allow_if(verb == "create"),

@@ -47,6 +47,7 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
             sources.push(source_of(context, meta::namespace(pod), &claim).await?);
         }
     }
+
     let mut references = Vec::new();
     for source in sources {
         let Some(name) = source["driver"].as_str() else { continue };
@@ -54,6 +55,7 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
         let requests = meta::list_at(&driver, &["spec", "tokenRequests"]);
         references.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
     }
+
     Ok(references)
 }
 

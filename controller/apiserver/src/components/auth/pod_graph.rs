@@ -56,6 +56,7 @@ impl PodGraph {
     fn forget(&mut self, key: &str) {
         let Some(BoundPod { node, uses, .. }) = self.pods.remove(key) else { return };
         let Some(used) = self.nodes.get_mut(&node) else { return };
+
         for object in &uses {
             if let Some(count) = used.get_mut(object) {
                 *count = count.saturating_sub(1);
@@ -64,6 +65,7 @@ impl PodGraph {
                 }
             }
         }
+
         if used.is_empty() {
             self.nodes.remove(&node);
         }

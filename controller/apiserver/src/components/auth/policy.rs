@@ -26,6 +26,7 @@ impl Index for Policy {
             // A custom kind in this group must not grant anything.
             _ => return,
         };
+
         let object = object.and_then(|value| skiff_json::from_slice(value).ok());
         self.update(kind, namespace, name, object.as_ref());
     }

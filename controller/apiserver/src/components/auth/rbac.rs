@@ -179,6 +179,7 @@ impl Rule {
             ("ResourceNames", &self.resource_names),
             ("Verbs", &self.verbs),
         ];
+
         let parts: Vec<String> = fields
             .iter()
             .filter(|(_, values)| !values.is_empty())
@@ -427,9 +428,11 @@ impl Policy {
             }
             bytes > bytes_max
         });
+
         if bytes > bytes_max {
             problems.push(format!("the rules exceed {bytes_max} bytes; the list is truncated"));
         }
+
         (rules, problems)
     }
 }

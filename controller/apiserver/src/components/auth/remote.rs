@@ -33,6 +33,7 @@ pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
         headers.append(key, HeaderValue::from_bytes(value.as_bytes()).map_err(|error| invalid(&error))?);
         Ok::<_, String>(())
     };
+
     add(USER, &user.name)?;
     if !user.uid.is_empty() {
         add(UID, &user.uid)?;
@@ -42,6 +43,7 @@ pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
         let name = format!("{EXTRA}{}", escape_key(key));
         values.iter().try_for_each(|value| add(&name, value))?;
     }
+
     Ok(())
 }
 
@@ -49,18 +51,22 @@ pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
 pub fn read(headers: &HeaderMap) -> Option<UserInfo> {
     let text = |value: &HeaderValue| String::from_utf8(value.as_bytes().to_vec()).ok();
     let name = headers.get(USER).and_then(text).filter(|name| !name.is_empty())?;
+
     let mut user = UserInfo::new(name, []);
     user.uid = headers.get(UID).and_then(text).unwrap_or_default();
     user.groups = headers.get_all(GROUP).iter().map(text).collect::<Option<_>>()?;
+
     let prefix = EXTRA.to_ascii_lowercase();
     for (key, value) in headers {
         if let Some(field) = key.as_str().strip_prefix(&prefix) {
             user.extra.entry(percent_decode(field)).or_default().push(text(value)?);
         }
     }
+
     if user.name != ANONYMOUS && !user.is_in(AUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());
     }
+
     Some(user)
 }
 

@@ -65,6 +65,7 @@ fn split_csv(line: &str) -> Vec<String> {
             }
         }
     }
+
     fields.iter().map(|field| field.trim().to_string()).collect()
 }
 

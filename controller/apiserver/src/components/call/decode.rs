@@ -133,11 +133,13 @@ fn cannot_be_handled(kind: &Kind) -> String {
 /// the stored `old` is skipped.
 pub fn clean(value: &mut Value, kind: &Kind, old: &Value, problems: &mut Vec<String>) -> Result<(), String> {
     let Some(schema) = kind.schema() else { return Ok(()) };
+
     // A CRD's schema may have changed since `old` was stored.
     let changes = if kind.is_builtin() { schema::changes(value, old) } else { value.clone() };
     if let Some(error) = schema.type_error(&changes) {
         return Err(error);
     }
+
     // Upstream decodes this annotation into an integer field.
     if kind.is("apps", "DaemonSet")
         && let Some(generation) = meta::annotation(value, TEMPLATE_GENERATION)
@@ -145,9 +147,11 @@ pub fn clean(value: &mut Value, kind: &Kind, old: &Value, problems: &mut Vec<Str
     {
         return Err(format!("the annotation {TEMPLATE_GENERATION} must be an integer, not {generation:?}"));
     }
+
     if !schema.unknown_fields(&changes).is_empty() {
         problems.extend(schema.prune(value).iter().map(ToString::to_string));
     }
+
     Ok(())
 }
 

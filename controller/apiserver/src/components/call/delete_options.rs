@@ -72,23 +72,29 @@ impl DeleteOptions {
             orphan_dependents: meta::at(body, &["orphanDependents"]).and_then(Value::as_bool),
             dry_run: !dry_run.is_empty() || call.dry_run(),
         };
+
         options.check(&dry_run)?;
         Ok(options)
     }
 
     fn check(&self, dry_run: &[&str]) -> Result<(), Status> {
         let mut errors = Vec::new();
-        let at = "propagationPolicy";
+        let field = "propagationPolicy";
         if let (Some(policy), Some(_)) = (&self.propagation, self.orphan_dependents) {
             let detail = "orphanDependents and deletionPropagation cannot be both set";
-            errors.push(FieldError::invalid(at, policy.clone(), detail));
+            errors.push(FieldError::invalid(field, policy.clone(), detail));
         }
         if let Some(policy) = &self.propagation
             && !matches!(policy.as_str(), "Orphan" | "Background" | "Foreground")
         {
-            errors.push(FieldError::not_supported(at, policy.clone(), &["Foreground", "Background", "Orphan", "nil"]));
+            errors.push(FieldError::not_supported(
+                field,
+                policy.clone(),
+                &["Foreground", "Background", "Orphan", "nil"],
+            ));
         }
         errors.extend(dry_run_errors(dry_run));
+
         fail_on_errors("DeleteOptions", &errors)
     }
 
@@ -101,23 +107,25 @@ impl DeleteOptions {
     pub fn finalizers(&self, current: Vec<&str>, orphans: bool) -> Vec<String> {
         let should_orphan = self.orphan_dependents == Some(true) || self.propagation.as_deref() == Some("Orphan");
         let is_foreground = self.propagation.as_deref() == Some("Foreground");
-        let mut out: Vec<String> = current.iter().map(ToString::to_string).collect();
+
+        let mut finalizers: Vec<String> = current.iter().map(ToString::to_string).collect();
         if !self.has_propagation_policy()
             && orphans
-            && !out.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND)
+            && !finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND)
         {
-            out.push(ORPHAN.into());
+            finalizers.push(ORPHAN.into());
         }
         if self.has_propagation_policy() {
-            out.retain(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND);
+            finalizers.retain(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND);
             if should_orphan {
-                out.push(ORPHAN.into());
+                finalizers.push(ORPHAN.into());
             }
             if is_foreground {
-                out.push(FOREGROUND.into());
+                finalizers.push(FOREGROUND.into());
             }
         }
-        out
+
+        finalizers
     }
 }
 

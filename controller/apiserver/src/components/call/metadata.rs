@@ -155,6 +155,7 @@ pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
     if owners.len() < 2 {
         return;
     }
+
     let mut seen = HashSet::new();
     let unique: Vec<Value> = owners.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
     if unique.len() < owners.len() {

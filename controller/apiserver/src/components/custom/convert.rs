@@ -42,9 +42,10 @@ pub async fn to_kind(converter: &Converter, kind: &Kind, mut objects: Vec<Stored
     let target_version = kind.api_version();
     let mut to_convert = Vec::new();
     for (index, object) in objects.iter_mut().enumerate() {
-        match forms::is_in_version(object, kind) {
-            true => *object = forms::as_kind(object.clone(), kind),
-            false => to_convert.push(index),
+        if forms::is_in_version(object, kind) {
+            *object = forms::as_kind(object.clone(), kind);
+        } else {
+            to_convert.push(index);
         }
     }
 
@@ -155,6 +156,7 @@ fn batches(indices: &[usize], bytes: impl Fn(usize) -> usize) -> Vec<Vec<usize>>
         }
         left = left.saturating_sub(size);
     }
+
     batches
 }
 

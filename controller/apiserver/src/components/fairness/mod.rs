@@ -38,6 +38,7 @@ impl Index for Table {
     fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         let Some((resource, name)) = key.split_once('/') else { return };
         let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
+
         match (resource, object) {
             ("flowschemas", Some(object)) => {
                 self.schemas.insert(name.into(), FlowSchema::read(&object));
@@ -53,6 +54,7 @@ impl Index for Table {
             }
             _ => return,
         }
+
         self.order = Arc::new(Classifier::new(&self.schemas, &self.levels));
     }
 }

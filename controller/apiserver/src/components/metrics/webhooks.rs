@@ -66,8 +66,10 @@ impl WebhookMetrics {
         let operation = ("operation", call.operation);
         let step = ("type", call.step);
         let base_labels = [("code", code.as_str()), name, operation, ("rejected", &rejected), step];
+
         self.admission_durations.get_or_create(&labels(&base_labels[1..])).observe(call.took.as_secs_f64());
         self.admissions.get_or_create(&labels(&base_labels)).inc();
+
         if call.is_rejected {
             let error = if call.is_call_error { "calling_webhook_error" } else { "no_error" };
             let labels = labels(&[("error_type", error), name, operation, ("rejection_code", &code), step]);

@@ -48,6 +48,7 @@ impl OpenApiHashes {
         let mut by_path = documents(kinds);
         cache.retain(|path, _| by_path.contains_key(path));
         by_path.retain(|path, _| only_path.is_none_or(|only_path| only_path == path));
+
         let is_same = |left: &[Arc<Kind>], right: &[Arc<Kind>]| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };

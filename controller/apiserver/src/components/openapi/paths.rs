@@ -157,9 +157,10 @@ fn tag(kind: &Kind) -> String {
 /// An operation ID such as `deleteCoreV1CollectionNamespacedPod`, from the words before and after the group.
 fn id((before, after): (&str, &str), path: &str, kind: &Kind) -> String {
     let group: String = tag(kind).split('_').map(capital).collect();
-    let (scope, end) = match path.contains("{namespace}") {
-        true => ("Namespaced", ""),
-        false => ("", if kind.namespaced { "ForAllNamespaces" } else { "" }),
+    let (scope, end) = if path.contains("{namespace}") {
+        ("Namespaced", "")
+    } else {
+        ("", if kind.namespaced { "ForAllNamespaces" } else { "" })
     };
     let sub = capital(&path.split_once("{name}/").unwrap_or_default().1.replace("{path}", "WithPath"));
     format!("{before}{group}{}{scope}{}{sub}{end}", capital(after), kind.kind)

@@ -214,13 +214,12 @@ fn aggregated_discovery(
     // Clients cache these documents and revalidate them by ETag.
     let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
     let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
-    let mut response = match is_cached {
-        true => {
-            let mut empty = Response::default();
-            *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
-            empty
-        }
-        false => respond::document(200, text, ResponseFormat { format: Format::Json, ..Default::default() }),
+    let mut response = if is_cached {
+        let mut empty = Response::default();
+        *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
+        empty
+    } else {
+        respond::document(200, text, ResponseFormat { format: Format::Json, ..Default::default() })
     };
 
     let media = if beta {

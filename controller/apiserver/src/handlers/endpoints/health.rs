@@ -54,6 +54,7 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
 fn log_blocked_for() -> Duration {
     static WAITING_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
     let waiting = || WAITING_SINCE.lock();
+
     let mut since = waiting();
     if since.is_none() {
         // Not a blocking task, which its runtime can cancel before it has reset the time.
@@ -63,6 +64,7 @@ fn log_blocked_for() -> Duration {
         });
         *since = attempt.is_ok().then(Instant::now);
     }
+
     since.map_or(Duration::ZERO, |since| since.elapsed())
 }
 

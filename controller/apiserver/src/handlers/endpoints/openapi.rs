@@ -93,9 +93,10 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
             documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),
         );
         openapi_v2::join(&mut document, others().map(|other| &other.openapi_v2));
-        match proto {
-            true => (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document)),
-            false => ("application/json", document.to_string().into_bytes()),
+        if proto {
+            (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document))
+        } else {
+            ("application/json", document.to_string().into_bytes())
         }
     });
     set(&mut response, VARY, "Accept");
@@ -106,17 +107,16 @@ pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGrou
 fn respond_with_etag(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
     let tag = format!("\"{tag}\"");
     let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
-    let mut response = match is_cached {
-        true => {
-            let mut unchanged = Response::default();
-            *unchanged.status_mut() = http::StatusCode::NOT_MODIFIED;
-            unchanged
-        }
-        false => {
-            let (media, body) = make();
-            respond::response(200, media, body)
-        }
+
+    let mut response = if is_cached {
+        let mut unchanged = Response::default();
+        *unchanged.status_mut() = http::StatusCode::NOT_MODIFIED;
+        unchanged
+    } else {
+        let (media, body) = make();
+        respond::response(200, media, body)
     };
+
     set(&mut response, ETAG, &tag);
     response
 }

@@ -15,12 +15,14 @@ pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String)
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", call.name())));
     }
+
     let phase = meta::str_at(&pod, &["status", "phase"]);
     if matches!(phase, "Succeeded" | "Failed") && call.info.subresource != "portforward" {
         return Err(Status::bad_request(format!(
             "cannot exec into a container in a completed pod; current phase is {phase}"
         )));
     }
+
     Ok((pod, node))
 }
 
@@ -37,9 +39,10 @@ pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     };
     if !named.is_empty() {
         let is_known = lists.iter().any(|list| names(list).iter().any(|name| name == named));
-        return match is_known {
-            true => Ok(named.to_string()),
-            false => Err(Status::bad_request(format!("container {named} is not valid for pod {name}"))),
+        return if is_known {
+            Ok(named.to_string())
+        } else {
+            Err(Status::bad_request(format!("container {named} is not valid for pod {name}")))
         };
     }
     let default = meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default();

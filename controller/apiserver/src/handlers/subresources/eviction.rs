@@ -81,7 +81,8 @@ async fn check_budgets(state: &State, call: &Call, pod: &Value, dry_run: bool) -
 /// The one budget that selects the pod: its key, revision and value.
 async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(String, u64, Value)>, Status> {
     let prefix = format!("{}{}/", keys::prefix_of("policy", "poddisruptionbudgets"), call.namespace());
-    let mut found = None;
+
+    let mut matching = None;
     for kv in state.scan(&prefix).await?.kvs {
         let budget: Value = skiff_json::from_slice(&kv.value).unwrap_or_default();
         let Some(selector) = meta::at(&budget, &["spec", "selector"]).filter(|selector| !selector.is_null()) else {
@@ -91,14 +92,15 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
         if !selector.matches(meta::labels(pod)) {
             continue;
         }
-        if found.is_some() {
+        if matching.is_some() {
             return Err(Status::internal_error(
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
             ));
         }
-        found = Some((String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision, budget));
+        matching = Some((String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision, budget));
     }
-    Ok(found)
+
+    Ok(matching)
 }
 
 /// The PodDisruptionBudget after this eviction; None if the eviction does not count against it.

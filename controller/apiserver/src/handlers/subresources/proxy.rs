@@ -62,14 +62,17 @@ pub async fn handle(state: &State, call: &Call, request: Request<Body>) -> Resul
     let before = if call.info.namespace.is_empty() { 5 } else { 7 };
     let (base, rest) = split(path, before).ok_or_else(Status::no_such_resource)?;
     let target = proxy_target(state, call).await?;
+
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if rest.is_empty() && is_read && !relay::is_upgrade(&request) {
         return redirect(request.uri());
     }
+
     let links = LinkRewriter::new(base, host(&request), &target.host);
     let mut onward = onward(&request, rest)?;
     let (parts, body) = request.into_parts();
     *onward.extensions_mut() = parts.extensions;
+
     let connection = connect(state, &target).await?;
     let response = relay::exchange(connection, onward.map(|()| body)).await.map_err(relay::unreachable)?;
     Ok(finish(response, links))
@@ -120,14 +123,17 @@ fn onward(request: &Request<Body>, rest: &str) -> Result<Request<()>, Status> {
     let to = PathAndQuery::try_from(format!("{slash}{rest}{query}"));
     let to = to.map_err(|error| Status::bad_request(format!("the path {rest:?} cannot be proxied: {error}")))?;
     let from = request.extensions().get::<PeerSource>().map(|source| source.address);
+
     let mut sent = Request::new(());
     *sent.method_mut() = request.method().clone();
     *sent.uri_mut() = Uri::from(to);
     *sent.headers_mut() = relay::forwarded_headers(request.headers(), from);
+
     for (name, value) in [(HOST, host(request)), (FORWARDED_URI, uri.path())] {
         let value = HeaderValue::from_str(value).map_err(|error| Status::bad_request(error.to_string()))?;
         sent.headers_mut().insert(name, value);
     }
+
     Ok(sent)
 }
 
@@ -159,13 +165,16 @@ async fn node(state: &State, call: &Call, named: &ProxyName<'_>) -> Result<Proxy
         // The agent's stream is already encrypted, whatever the scheme.
         return Ok(ProxyTarget { place, is_secure: false, host: String::new() });
     }
+
     let addresses = meta::list_at(&node, &["status", "addresses"]).iter();
     let mut internal_ips = addresses.filter(|address| address["type"] == "InternalIP");
     let address =
         internal_ips.find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok().filter(is_global));
     let address = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
+
     let port = named.port.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| relay::unreachable(format!("{:?} is not a port of a node", named.port)))?;
+
     let place = DialTarget::Address { host: address.to_string(), port };
     Ok(ProxyTarget { place, is_secure: named.is_secure, host: std::net::SocketAddr::new(address, port).to_string() })
 }
@@ -187,13 +196,15 @@ fn pod_port(pod: &Value, named: &ProxyName<'_>) -> Result<u16, Status> {
         containers.flat_map(|container| meta::list_at(container, &["ports"]))
     };
     let number = |port: &Value| port["containerPort"].as_u64().and_then(|port| u16::try_from(port).ok());
+
     if named.port.is_empty() {
         let usual = if named.is_secure { 443 } else { 80 };
         return Ok(ports().find_map(number).unwrap_or(usual));
     }
-    let found = named.port.parse::<u16>().ok().filter(|port| *port != 0);
-    let found = found.or_else(|| ports().find(|port| port["name"] == named.port).and_then(number));
-    found.ok_or_else(|| {
+
+    let resolved = named.port.parse::<u16>().ok().filter(|port| *port != 0);
+    let resolved = resolved.or_else(|| ports().find(|port| port["name"] == named.port).and_then(number));
+    resolved.ok_or_else(|| {
         relay::unreachable(format!("pod {:?} has no container with a port {:?}", named.name, named.port))
     })
 }
@@ -202,16 +213,19 @@ async fn service(state: &State, call: &Call, named: &ProxyName<'_>, id: &str) ->
     let namespace = call.namespace();
     let service = state.must_read(&call.kind, namespace, named.name, Consistency::Linearizable).await?.decode();
     let port_name = service_port(&service, named)?;
+
     let slices = state.dialer.slices(namespace, named.name).await?;
     if slices.is_empty() {
         return Err(Status::not_found("", "services", named.name));
     }
+
     let mut pods = dialer::ready(&slices, port_name);
     // Skip endpoints without a pod, as upstream. They could point at hosts that only this server can reach.
     pods.retain(|backend| matches!(backend, Backend::Pod { .. }));
     let Some(last) = pods.len().checked_sub(1).and_then(|last| u32::try_from(last).ok()) else {
         return Err(Status::service_unavailable(format!("no endpoints available for service {id:?}")));
     };
+
     let place = DialTarget::from(pods.swap_remove(state.config.outside.between(0, last) as usize));
     Ok(ProxyTarget { place, is_secure: named.is_secure, host: String::new() })
 }

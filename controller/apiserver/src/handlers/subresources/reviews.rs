@@ -92,6 +92,7 @@ fn attributes(review: &Value) -> Attributes {
         let text = |key: &str| meta::str_at(review, &["spec", "nonResourceAttributes", key]).to_string();
         return Attributes { verb: text("verb"), path: Some(text("path")), ..Default::default() };
     };
+
     let text = |key: &str| meta::str_at(resource, &[key]).to_string();
     Attributes {
         verb: text("verb"),
@@ -146,17 +147,20 @@ async fn rules_review(state: &State, call: &Call, review: &Value) -> Result<Valu
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
+
     state.authorizer.policy.refresh(&state.store).await?;
     let (rules, mut problems) = state.authorizer.policy.first_rules_for(&call.user, namespace, RULES_BYTES_MAX);
     if state.authorizer.authorizers.now().iter().any(|authorizer| matches!(authorizer, Authorizer::Webhook(_))) {
         problems.push("webhook authorizer does not support user rule resolution".into());
     }
+
     let (paths, resources): (Vec<&Rule>, Vec<&Rule>) =
         rules.iter().partition(|rule| !rule.non_resource_urls.is_empty());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": !problems.is_empty()});
     if !problems.is_empty() {
         status["evaluationError"] = json!(problems.join(", "));
     }
+
     Ok(status)
 }
 

@@ -103,11 +103,13 @@ fn validate(sent: &Value, name: &str, account_uid: &str) -> Result<i64, Status> 
         let reason = format!("metadata.uid does not match the UID of the service account ({account_uid})");
         return Err(Status::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
     }
+
     let seconds = meta::i64_at(sent, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
     if let Some(detail) = duration_error(seconds) {
         let error = FieldError::invalid("spec.expirationSeconds", seconds, detail);
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", given_name, &[error]));
     }
+
     Ok(seconds)
 }
 

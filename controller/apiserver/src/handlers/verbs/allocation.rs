@@ -83,6 +83,7 @@ fn allocated_keys(service: &Value) -> Vec<String> {
         .filter_map(|ip| ip.parse::<IpAddr>().ok())
         .flat_map(|ip| address_keys(&ip.to_string()))
         .collect();
+
     let ports = meta::list_at(service, &["spec", "ports"]).iter().filter_map(|port| meta::i64_at(port, &["nodePort"]));
     let health = meta::i64_at(service, &["spec", "healthCheckNodePort"]);
     for port in ports.chain(health).filter(|port| *port != 0) {
@@ -91,6 +92,7 @@ fn allocated_keys(service: &Value) -> Vec<String> {
             keys.push(key);
         }
     }
+
     keys
 }
 
@@ -235,9 +237,11 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
     let configured = state.config.service_cidrs();
     let of_family =
         |ranges: Vec<ServiceCidr>| ranges.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
+
     if let Some(free) = free_address(state, &of_family(state.service_ranges.allocatable(&configured))).await? {
         return Ok(free);
     }
+
     // A range may have just been added, so re-read the ranges before failing.
     let ranges = of_family(state.service_ranges.fresh(&configured, &state.store).await?);
     free_address(state, &ranges).await?.ok_or_else(|| {
@@ -291,14 +295,16 @@ fn pick_range(ranges: &[ServiceCidr], outside: &Environment) -> Option<ServiceCi
     if let [range] = ranges {
         return Some(*range);
     }
+
     let total_size = ranges.iter().map(ServiceCidr::size).fold(0, u32::saturating_add);
-    let mut at = outside.between(0, total_size.checked_sub(1)?);
-    let found = ranges.iter().find(|range| {
-        let is_here = at < range.size();
-        at = at.saturating_sub(range.size());
+    let mut offset = outside.between(0, total_size.checked_sub(1)?);
+    let picked = ranges.iter().find(|range| {
+        let is_here = offset < range.size();
+        offset = offset.saturating_sub(range.size());
         is_here
     });
-    found.or(ranges.last()).copied()
+
+    picked.or(ranges.last()).copied()
 }
 
 async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<IpAddr>, Status> {
@@ -310,10 +316,12 @@ async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<Ip
             return Ok(Some(ip));
         }
     }
+
     let addresses = state.scan(ADDRESSES).await?.kvs;
     let earlier = legacy_records(state).await?;
     let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
     let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
+
     let candidates = ranges.iter().flat_map(|cidr| {
         let (low, last) = dynamic_band(*cidr);
         (low..=last).chain(1..low).map(|offset| cidr.nth(offset))
@@ -390,6 +398,7 @@ async fn free_port(config: &Config, state: &State, reserved: &[i64]) -> Result<i
             return Ok(port);
         }
     }
+
     let taken = state.scan(PORTS).await?;
     let is_taken = |port: i64| taken.kvs.iter().any(|kv| kv.key == port_key(port).as_bytes());
     let free = (i64::from(low)..=i64::from(high)).find(|port| !reserved.contains(port) && !is_taken(*port));

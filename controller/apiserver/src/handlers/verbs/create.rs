@@ -53,10 +53,12 @@ pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
+
     match wanted {
         "" => meta::unset(object, "namespace"),
         ns => meta::set(object, "namespace", ns),
     }
+
     Ok(())
 }
 

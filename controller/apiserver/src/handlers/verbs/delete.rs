@@ -48,9 +48,10 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
     let mut new = object.clone();
     let orphans = kind.rules.orphans_by_default() && !meta::is_being_deleted(object);
     let finalizers = options.finalizers(meta::finalizers(object), orphans);
-    match finalizers.is_empty() {
-        true => meta::unset(&mut new, "finalizers"),
-        false => meta::set(&mut new, "finalizers", json!(finalizers)),
+    if finalizers.is_empty() {
+        meta::unset(&mut new, "finalizers");
+    } else {
+        meta::set(&mut new, "finalizers", json!(finalizers));
     }
     if kind.rules.deletion() == Deletion::AfterContents {
         return plan_emptied(kind, object, new, now);

@@ -28,9 +28,11 @@ pub fn assign_families(config: &Config, call: &mut Call, new: &mut Value, old: O
             ));
         }
     }
+
     if !call.kind.is("", "Service") || meta::str_at(new, &["spec", "type"]) == "ExternalName" {
         return Ok(());
     }
+
     let errors = complete(&cluster(), new, old);
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Service", meta::name(new), &errors)) }
 }

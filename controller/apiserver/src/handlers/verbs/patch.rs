@@ -109,9 +109,11 @@ fn json_type(value: &Value) -> &'static str {
 pub async fn patch(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let document = Document::read(call)?;
     options::check(call, "PatchOptions")?;
+
     if let Document::Apply(applied) = document {
         return apply_configuration(state, call, applied).await;
     }
+
     change(state, call, |call, old| {
         let kind = call.kind.clone();
         let object = apply_and_check(call, &kind, old, &document)?;
@@ -263,6 +265,7 @@ pub fn check_applied(call: &Call, kind: &Kind, applied: &Value) -> Result<(), St
     if !meta::list_at(applied, &["metadata", "managedFields"]).is_empty() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
+
     if !meta::name(applied).is_empty() {
         check_name(call, applied)?;
     }

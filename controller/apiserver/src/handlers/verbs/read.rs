@@ -259,12 +259,14 @@ fn too_old(token: Option<&ContinueToken>, prefix: &str, range: &KeyRange) -> Sta
     let Some(_) = token else {
         return Status::expired("The resourceVersion for the provided list is too old.");
     };
+
     let mut status = Status::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without \
          the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
          Continuing with the provided token results in an inconsistent list - objects that were created, modified, or \
          deleted between the time the first chunk was returned and now may show up in the list.",
     );
+
     let start =
         String::from_utf8_lossy(range.start.strip_prefix(prefix.as_bytes()).unwrap_or(&range.start)).into_owned();
     status.metadata.insert("continue".into(), json!(ContinueToken { revision: None, start, since: 0 }.encode()));

@@ -78,6 +78,7 @@ fn new_admin_access(new: &Value, old: Option<&Value>) -> Option<String> {
         // Upstream uses this path for templates too.
         return Some(format!("spec.devices.requests[{index}].adminAccess"));
     };
+
     let granted = |claim: &Value| {
         let results = meta::list_at(claim, &["status", "allocation", "devices", "results"]);
         results.iter().position(|result| meta::bool_at(result, &["adminAccess"]))

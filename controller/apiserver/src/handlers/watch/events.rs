@@ -72,6 +72,7 @@ impl EventEncoder {
             }
             WatchEvent::Error(status) => Err(status),
         };
+
         let (name, object) = encoded.unwrap_or_else(|status| ("ERROR", document(status.to_value())));
         protobuf::event(out, name, &object);
     }

@@ -392,6 +392,7 @@ impl WatchStream {
                 (watch_event, _) => selected.push(watch_event),
             }
         }
+
         self.converted = selected.len();
         for watch_event in selected.into_iter().rev() {
             self.ready.push_front(watch_event);
@@ -406,10 +407,12 @@ impl WatchStream {
             (true, true) => Change::Modified,
             (true, false) => Change::Deleted,
         };
+
         let object = match change {
             Change::Deleted => Stored::at(event.prev.as_ref()?, revision),
             _ => Stored::of(&event.kv),
         };
+
         Some(WatchEvent::Change { change, object })
     }
 }

@@ -50,6 +50,7 @@ impl AsyncRead for Pipe {
                 Some(_) => {}
             }
         }
+
         let take = self.rest.len().min(buffer.remaining());
         buffer.put_slice(&self.rest[..take]);
         self.rest.advance(take);

@@ -80,10 +80,12 @@ impl Dialer {
     async fn connect(&self, endpoint: &WebhookEndpoint) -> Result<Sender, String> {
         let tls = self.pool.tls(endpoint)?;
         let name = ServerName::try_from(endpoint.server_name.clone()).map_err(|error| error.to_string())?;
+
         let connection = self.dial(&dial_target(endpoint)).await.map_err(|status| dial_error(&status))?;
         let connected = TlsConnector::from(tls).connect(name, connection).await;
         let stream = connected.map_err(|error| trust::handshake_error(&error, &endpoint.server_name))?;
         let stream: Connection = Box::new(stream);
+
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| cause(&error))?;
         // The task ends when the sender is dropped.
         tokio::spawn(async move {
@@ -91,15 +93,13 @@ impl Dialer {
                 tracing::debug!("webhook connection failed: {}", cause(&error));
             }
         });
+
         Ok(sender)
     }
 }
 
 fn read_problem(error: &(dyn Error + Send + Sync + 'static), bytes_max: usize) -> String {
-    match error.is::<LengthLimitError>() {
-        true => format!("the response has more than {bytes_max} bytes"),
-        false => cause(error),
-    }
+    if error.is::<LengthLimitError>() { format!("the response has more than {bytes_max} bytes") } else { cause(error) }
 }
 
 fn request(endpoint: &WebhookEndpoint, call: &WebhookRequest) -> Result<Request<Full<Bytes>>, String> {

@@ -50,15 +50,17 @@ impl Dialer {
         let labels = LabelSelector::parse(&label).map_err(|error| Status::bad_request(error.to_string()))?;
         let scope = format!("{SLICES_GROUP}/{SLICES}/{namespace}/");
         let wanted = SelectorQuery { scope: &scope, labels: &labels, fields: &FieldSelector::default() };
-        if let Some((picked, at)) =
+
+        if let Some((picked, revision)) =
             self.selector_cache.pick(&self.store, &self.store.kinds().now(), &wanted, Consistency::Local).await
         {
             let keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
-            let pairs = self.store.pairs(keys.iter().map(String::as_bytes), at).map_err(store_status)?;
+            let pairs = self.store.pairs(keys.iter().map(String::as_bytes), revision).map_err(store_status)?;
             return Ok(pairs.iter().map(|pair| Stored::of(pair).decode()).collect());
         }
-        let found = self.store.scan(&format!("{}{scope}", keys::ROOT)).await?;
-        let objects = found.kvs.iter().map(|pair| Stored::of(pair).decode());
+
+        let scanned = self.store.scan(&format!("{}{scope}", keys::ROOT)).await?;
+        let objects = scanned.kvs.iter().map(|pair| Stored::of(pair).decode());
         Ok(objects.filter(|slice| labels.matches(meta::labels(slice))).collect())
     }
 }
@@ -74,16 +76,18 @@ fn backends(service: &Value, slices: &[Value], port: &str) -> Result<Vec<Backend
     let is_requested = |entry: &&Value| {
         port_number.map_or(entry["name"] == port, |port_number| number(&entry["port"]) == Some(port_number))
     };
+
     if meta::str_at(service, &["spec", "type"]) == "ExternalName" {
         let port = port_number.or_else(|| ports.iter().find(is_requested).and_then(|entry| number(&entry["port"])));
         let host = meta::str_at(service, &["spec", "externalName"]).to_owned();
         return Ok(port.map(|port| Backend::Address { host, port }).into_iter().collect());
     }
-    let Some(found) = ports.iter().find(is_requested) else {
+
+    let Some(requested) = ports.iter().find(is_requested) else {
         let name = meta::name(service);
         return Err(Status::service_unavailable(format!("no service port {port:?} found for service {name:?}")));
     };
-    Ok(ready(slices, meta::str_at(found, &["name"])))
+    Ok(ready(slices, meta::str_at(requested, &["name"])))
 }
 
 /// The ready backends in the slices for the named port (empty for the unnamed one).

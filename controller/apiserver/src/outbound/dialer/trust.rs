@@ -93,12 +93,15 @@ impl ServerCertVerifier for Verifier {
         {
             return self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
+
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+
         let (_, parsed) = x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        let at = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        match (parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp()).contains(&at) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::Expired.into()),
+        let now_seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        if (parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp()).contains(&now_seconds) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::Expired.into())
         }
     }
     fn verify_tls12_signature(

@@ -29,6 +29,7 @@ type Link = AbortOnDropHandle<()>;
 /// A message that describes why there is no response.
 pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Result<Response, String> {
     let client = request.extensions_mut().remove::<OnUpgrade>();
+
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEADERS_BYTES_MAX);
     let (mut sender, link) = builder.handshake(TokioIo::new(connection)).await.map_err(|error| cause(&error))?;
@@ -37,11 +38,13 @@ pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Res
             tracing::debug!("proxy backend connection failed: {}", cause(&error));
         }
     }));
+
     let response = sender.send_request(request).await.map_err(|error| cause(&error))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = client.ok_or("the client's connection does not support protocol upgrades")?;
         return Ok(join(client, response, link));
     }
+
     Ok(response.map(|body| Body::new(ConnectionBody { body, _link: link })))
 }
 

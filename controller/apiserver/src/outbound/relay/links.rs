@@ -57,13 +57,15 @@ impl LinkRewriter {
         if !is_ours || !path.starts_with('/') {
             return address.into();
         }
+
         let has_prefix = path
             .strip_prefix(self.prefix.as_str())
             .is_some_and(|rest| matches!(rest.chars().next(), None | Some('/' | '?' | '#')));
         let prefix = if has_prefix { "" } else { &self.prefix };
-        match host == self.client_host && !host.is_empty() {
-            true => format!("{scheme}//{host}{prefix}{path}").into(),
-            false => format!("{prefix}{path}").into(),
+        if host == self.client_host && !host.is_empty() {
+            format!("{scheme}//{host}{prefix}{path}").into()
+        } else {
+            format!("{prefix}{path}").into()
         }
     }
 }

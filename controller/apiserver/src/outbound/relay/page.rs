@@ -194,6 +194,7 @@ impl<W: Write> Page<W> {
         let name = tag[1..].split(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
         let raw = RAW.iter().find(|(raw, _)| name.eq_ignore_ascii_case(raw.as_bytes())).map(|(_, end)| *end);
         self.until = if tag == COMMENT { Some("-->") } else { raw };
+
         let mut written = 0;
         for (from, to) in addresses(tag, name) {
             let Ok(address) = std::str::from_utf8(&tag[from..to]) else { continue };

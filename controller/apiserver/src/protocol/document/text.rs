@@ -30,6 +30,7 @@ pub fn json_problem(error: &skiff_json::Error, bytes: &[u8]) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
     }
+
     let mut offset = 0;
     for (index, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         if index + 1 == error.line() {
@@ -38,6 +39,7 @@ pub fn json_problem(error: &skiff_json::Error, bytes: &[u8]) -> String {
         }
         offset += line.len() + 1;
     }
+
     match bytes.get(offset) {
         Some(byte) => format!("invalid character '{}' looking for beginning of value", *byte as char),
         None => error.to_string(),

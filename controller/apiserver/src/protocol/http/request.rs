@@ -47,6 +47,7 @@ impl Query {
     pub fn check_timeout(&self) -> Result<(), Status> {
         let timeout_text = self.text("timeout");
         let unsigned = timeout_text.strip_prefix(['+', '-']).unwrap_or(timeout_text);
+
         let is_digit = |character: char| character.is_ascii_digit() || character == '.';
         let mut units = unsigned.split(is_digit).filter(|unit| !unit.is_empty());
         let mut numbers = unsigned.split(|character| !is_digit(character)).filter(|number| !number.is_empty());
@@ -54,6 +55,7 @@ impl Query {
             && !unsigned.ends_with(is_digit)
             && units.all(|unit| matches!(unit, "ns" | "us" | "\u{b5}s" | "\u{3bc}s" | "ms" | "s" | "m" | "h"))
             && numbers.all(|number| number.parse::<f64>().is_ok());
+
         if is_duration || timeout_text.is_empty() || unsigned == "0" {
             return Ok(());
         }
@@ -199,10 +201,12 @@ impl RequestInfo {
                 parts = rest;
             }
         }
-        let part = |at: usize| parts.get(at).copied().unwrap_or_default().to_string();
+
+        let part = |index: usize| parts.get(index).copied().unwrap_or_default().to_string();
         self.resource = part(0);
         self.name = part(1);
         self.subresource = part(2);
+
         if let [_, _, _, rest @ ..] = parts
             && !rest.is_empty()
         {
@@ -232,6 +236,7 @@ impl RequestInfo {
             "" => format!("/api/{}", self.version),
             group => format!("/apis/{group}/{}", self.version),
         };
+
         if !self.namespace.is_empty() {
             uri = format!("{uri}/namespaces/{}", self.namespace);
         }
@@ -240,6 +245,7 @@ impl RequestInfo {
                 uri = format!("{uri}/{part}");
             }
         }
+
         uri
     }
 

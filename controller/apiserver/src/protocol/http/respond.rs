@@ -72,9 +72,10 @@ pub fn is_spliced(output: ResponseFormat) -> bool {
 }
 
 fn not_a_list(kind: &Kind, is_list: bool) -> Status {
-    let (output, found, name) = match is_list {
-        true => ("PartialObjectMetadata", "a list", format!("{}List", kind.kind)),
-        false => ("PartialObjectMetadataList", "not a list", kind.kind.clone()),
+    let (output, found, name) = if is_list {
+        ("PartialObjectMetadata", "a list", format!("{}List", kind.kind))
+    } else {
+        ("PartialObjectMetadataList", "not a list", kind.kind.clone())
     };
     let package = if kind.group.is_empty() { "core" } else { kind.group.split('.').next().unwrap_or_default() };
     Status::failure(
@@ -142,6 +143,7 @@ pub fn add_warnings(response: &mut Response, warnings: &[String]) {
     let name = HeaderName::from_static("warning");
     // As upstream: beyond 4 KiB in all, each is cut to 256 characters; beyond that, the rest is left out.
     let is_too_long = warnings.iter().map(String::len).sum::<usize>() > WARNINGS_BYTES_MAX;
+
     let mut left = WARNINGS_BYTES_MAX;
     for text in warnings {
         let text: String = if is_too_long { text.chars().take(256).collect() } else { text.clone() };
@@ -221,10 +223,7 @@ fn to_bytes(value: &Value) -> Vec<u8> {
 
 fn partial_list(list: &List, beta: bool) -> Vec<u8> {
     // An empty list is null here rather than [], as upstream.
-    let items = match list.items.is_empty() {
-        true => Value::Null,
-        false => list.converted().map(|i| partial(&i, beta)).collect(),
-    };
+    let items = if list.items.is_empty() { Value::Null } else { list.converted().map(|i| partial(&i, beta)).collect() };
     to_bytes(&json!({
         "kind": "PartialObjectMetadataList",
         "apiVersion": meta_version(beta),

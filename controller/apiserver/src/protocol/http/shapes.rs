@@ -55,19 +55,18 @@ pub fn row(kind: &Kind, object: &Stored, include: Include, beta: bool) -> Value 
     if let Some(conditions) = table::row_conditions(kind, &decoded) {
         row["conditions"] = conditions;
     }
+
     row["object"] = match include {
         Include::Metadata => partial(object, beta),
         Include::Object => decoded,
         Include::None => Value::Null,
     };
+
     row
 }
 
 pub fn table_of(kind: &Kind, rows: Vec<Value>, metadata: Value, beta: bool, columns: bool) -> Value {
-    let columns = match columns {
-        true => skiff_json::to_value(table::columns(kind)).unwrap_or_default(),
-        false => Value::Null,
-    };
+    let columns = if columns { skiff_json::to_value(table::columns(kind)).unwrap_or_default() } else { Value::Null };
     json!({
         "kind": "Table",
         "apiVersion": meta_version(beta),

@@ -49,6 +49,7 @@ impl ChannelProtocol {
         if data.is_empty() {
             return None;
         }
+
         let number = data.split_to(1)[0];
         if !self.base64 {
             return Some((number, data));

@@ -200,15 +200,17 @@ async fn streams(session: &mut Session, requested: RequestedStreams) -> Option<H
         ("resize", channel::RESIZE, requested.tty),
     ];
     let count = expected.iter().filter(|(_, _, requested)| *requested).count();
-    let mut found = HashMap::new();
-    while found.len() < count {
+
+    let mut accepted = HashMap::new();
+    while accepted.len() < count {
         let stream = session.accept().await?;
         let row = expected.iter().find(|(name, _, requested)| *requested && *name == stream.header("streamtype"));
         if let Some((_, channel, _)) = row {
-            found.insert(*channel, stream);
+            accepted.insert(*channel, stream);
         }
     }
-    Some(found)
+
+    Some(accepted)
 }
 
 async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedStreams) {

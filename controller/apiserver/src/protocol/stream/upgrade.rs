@@ -110,5 +110,6 @@ pub fn tunnel(socket: WebSocket) -> Session {
     });
     let sink =
         sink.sink_map_err(io::Error::other).with(|bytes: Bytes| async { Ok::<_, io::Error>(Message::Binary(bytes)) });
+
     Session::start(StreamReader::new(Box::pin(pieces)), SinkWriter::new(CopyToBytes::new(Box::pin(sink))))
 }

@@ -52,9 +52,11 @@ impl CrdFinalizers {
             .filter(is_held)
             .map(|definition| (definition.metadata.uid.as_str(), definition))
             .collect();
+
         let goes_on =
             |uid: &str, end: &FinalizerTask| end.term == term && !end.task.is_finished() && deleted.contains_key(uid);
         self.0.retain(|uid, end| goes_on(uid, end));
+
         for (uid, definition) in deleted {
             self.0.entry(uid.to_owned()).or_insert_with(|| {
                 let task = tokio::spawn(finalize(client.clone(), definitions.clone(), definition.clone()));
@@ -155,6 +157,7 @@ async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str, uid: 
     let fence = client.fence();
     let parts = RequestParts { user, info, query: Query::default(), body: Body::Empty, agent: String::new(), fence };
     let mut call = dispatch::call(client.state.kinds(), parts)?;
+
     let options = DeleteOptions { uid, ..Default::default() };
     delete_one(&client.state, &mut call, name, &options, DeleteAdmission::Skip).await.map(drop)
 }

@@ -28,12 +28,15 @@ pub async fn update_status(
     if custom::is_settled(definition) {
         return Ok(());
     }
+
     let kind = super::kind()?;
     let Some(mut object) = client.find(&kind, "", &definition.metadata.name).await? else { return Ok(()) };
+
     let others = TakenNames::of(definition, all_definitions.iter().map(|other| &**other));
     let Some(status) = custom::desired_status(definition, &object, &others, client.outside().now()) else {
         return Ok(());
     };
+
     object["status"] = status;
     client.update_status(&kind, "", object).await.map(drop)
 }

@@ -44,15 +44,17 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     if client.find(&kind, "", DEFAULT_NAME).await?.is_some() {
         return Ok(());
     }
+
     let ranges: Vec<_> = client.state.config.service_cidrs().iter().map(ToString::to_string).collect();
     let object = json!({"metadata": {"name": DEFAULT_NAME, "finalizers": [FINALIZER]}, "spec": {"cidrs": ranges}});
     let mut created = match client.create(&kind, "", object).await {
         Err(status) if status.reason == "AlreadyExists" => return Ok(()),
         created => created?,
     };
-    let at = meta::format_time(client.outside().now());
+
+    let now = meta::format_time(client.outside().now());
     created["status"] = json!({"conditions": [{
-        "type": service_ranges::READY, "status": "True", "lastTransitionTime": at, "reason": "",
+        "type": service_ranges::READY, "status": "True", "lastTransitionTime": now, "reason": "",
         "message": "Kubernetes default Service CIDR is ready",
     }]});
     client.update_status(&kind, "", created).await.map(drop)
@@ -96,15 +98,14 @@ async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
     ensure(client).await?;
     let kind = kind(GROUP, "servicecidrs")?;
     let existing = list_all(client, GROUP, "servicecidrs").await?;
-    let taken: Vec<IpAddr> = match existing.iter().any(meta::is_being_deleted) {
-        true => {
-            let addresses = list_all(client, GROUP, "ipaddresses").await?;
-            let managed = addresses
-                .iter()
-                .filter(|address| meta::label(address, allocation::MANAGED_BY) == Some(allocation::MANAGER));
-            managed.filter_map(|address| meta::name(address).parse().ok()).collect()
-        }
-        false => Vec::new(),
+    let taken: Vec<IpAddr> = if existing.iter().any(meta::is_being_deleted) {
+        let addresses = list_all(client, GROUP, "ipaddresses").await?;
+        let managed = addresses
+            .iter()
+            .filter(|address| meta::label(address, allocation::MANAGED_BY) == Some(allocation::MANAGER));
+        managed.filter_map(|address| meta::name(address).parse().ok()).collect()
+    } else {
+        Vec::new()
     };
 
     let mut is_done = !existing.iter().any(meta::is_being_deleted);
@@ -133,6 +134,7 @@ async fn apply_step(client: &Client, kind: &Kind, mut object: Value, step: Step)
         Step::AddFinalizer => finalizers.push(FINALIZER.into()),
         Step::RemoveFinalizer => finalizers.retain(|finalizer| finalizer != FINALIZER),
     }
+
     meta::set(&mut object, "finalizers", json!(finalizers));
     client.update(kind, "", object).await.map(drop)
 }

@@ -46,9 +46,10 @@ pub fn step(object: &Value, all_cidrs: &[Value], taken: &[IpAddr], now: Timestam
         if !has_finalizer {
             return Step::AddFinalizer;
         }
-        return match is_ready(object) {
-            true => Step::Nothing,
-            false => set_ready(object, "True", "", "Kubernetes Service CIDR is ready", now),
+        return if is_ready(object) {
+            Step::Nothing
+        } else {
+            set_ready(object, "True", "", "Kubernetes Service CIDR is ready", now)
         };
     };
     if !has_finalizer {
@@ -66,10 +67,7 @@ pub fn step(object: &Value, all_cidrs: &[Value], taken: &[IpAddr], now: Timestam
         return set_ready(object, "False", "Terminating", message, now);
     }
 
-    match now.as_second() - since.as_second() >= DELETION_GRACE_SECONDS {
-        true => Step::RemoveFinalizer,
-        false => Step::Wait,
-    }
+    if now.as_second() - since.as_second() >= DELETION_GRACE_SECONDS { Step::RemoveFinalizer } else { Step::Wait }
 }
 
 /// Returns the Service IPs that lack an IPAddress, and the IPAddresses that no Service uses.
@@ -80,10 +78,13 @@ pub fn mismatches(services: &[Value], addresses: &[Value], managed: &str) -> (Ve
     };
     let held: BTreeMap<String, &Value> =
         services.iter().flat_map(|service| cluster_ips(service).into_iter().map(move |ip| (ip, service))).collect();
+
     let known: BTreeSet<&str> = addresses.iter().map(meta::name).collect();
     let missing = held.iter().filter(|(ip, _)| !known.contains(ip.as_str()));
+
     let is_ours = |address: &&Value| meta::label(address, "ipaddress.kubernetes.io/managed-by") == Some(managed);
     let left = addresses.iter().filter(is_ours).map(meta::name).filter(|ip| !held.contains_key(*ip));
+
     (missing.map(|(ip, service)| (ip.clone(), (*service).clone())).collect(), left.map(String::from).collect())
 }
 

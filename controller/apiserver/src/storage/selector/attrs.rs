@@ -22,12 +22,14 @@ impl SelectorAttrs {
         let mut labels: Vec<_> =
             labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect();
         labels.sort();
+
         let mut of_kind: Vec<_> = field_selector::of_kind(kind)
             .into_iter()
             .map(|field| (field.to_owned(), field_selector::field_of(kind, &object, field)))
             .filter(|(_, value)| !value.is_empty())
             .collect();
         of_kind.sort();
+
         SelectorAttrs { labels, fields: of_kind }
     }
 

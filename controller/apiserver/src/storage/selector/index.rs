@@ -241,9 +241,11 @@ impl SelectorIndex {
         if !kind_index.unreadable.is_empty() {
             return None;
         }
+
         let from = (Bound::Included(query.scope), Bound::Unbounded);
         let within = |key: &str| key.starts_with(query.scope);
         let matching = |key: &Symbol, entry: &Entry| kind_index.matches(entry, query).then(|| key.to_string());
+
         Some(match kind_index.narrowest(query) {
             Some(keys) => {
                 let keys = keys.since(query.scope).take_while(|key| within(key));

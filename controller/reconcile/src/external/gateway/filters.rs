@@ -73,6 +73,7 @@ fn is_token(text: &str) -> bool {
 
 fn edits(spec: &Value) -> Verdict<HeaderEdits> {
     let edits: HeaderEdits = read(spec)?;
+
     let written = edits.set.iter().chain(&edits.add).map(|pair| (&pair.name, pair.value.as_str()));
     for (name, value) in written.chain(edits.remove.iter().map(|name| (name, ""))) {
         if !is_token(name) || value.chars().any(|c| c.is_ascii_control() && c != '\t') {
@@ -82,6 +83,7 @@ fn edits(spec: &Value) -> Verdict<HeaderEdits> {
             return unsupported(format!("the header {name} is managed by the proxy; remove it"));
         }
     }
+
     Ok(edits)
 }
 

@@ -59,6 +59,7 @@ fn from_listener_set<'v>(
     let from = Referrer { view, kind: "ListenerSet", key: &set.identity.key };
     let (_, key) = parent(&set.json["spec"]["parentRef"], from.key).filter(|(kind, _)| *kind == "Gateway")?;
     let gateway = gateways.get(&key)?;
+
     let settings = if !from.is_allowed_by(&gateway.object.json["spec"]["allowedListeners"]["namespaces"], "None", &key)
     {
         fault("NotAllowed", format!("the allowedListeners of the Gateway {key} do not include this namespace"))
@@ -67,5 +68,6 @@ fn from_listener_set<'v>(
     } else {
         Ok(gateway.settings.clone())
     };
+
     Some(Gateway::new(set, gateway.object, settings))
 }

@@ -67,6 +67,7 @@ fn values(
 ) -> Verdict<Vec<Pair>> {
     let mut seen = BTreeSet::new();
     let mut exact = Vec::new();
+
     for entry in entries {
         let name = normalize(str_at(entry, &["name"]));
         let value = str_at(entry, &["value"]);
@@ -76,5 +77,6 @@ fn values(
             false => {}
         }
     }
+
     Ok(exact)
 }

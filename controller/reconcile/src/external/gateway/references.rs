@@ -63,11 +63,10 @@ impl Referrer<'_> {
         let mut resolved = Ok(());
         let outcomes = references.iter().map(|reference| {
             let key = self.resolve(reference, "ConfigMap", other_kind)?;
-            match self.view.config_maps.get(&key).and_then(|map| map.ca.as_deref()).is_some_and(has_certificate) {
-                true => Ok(key.to_string()),
-                false => {
-                    fault("InvalidCACertificateRef", format!("ConfigMap {key} with a certificate in ca.crt not found"))
-                }
+            if self.view.config_maps.get(&key).and_then(|map| map.ca.as_deref()).is_some_and(has_certificate) {
+                Ok(key.to_string())
+            } else {
+                fault("InvalidCACertificateRef", format!("ConfigMap {key} with a certificate in ca.crt not found"))
             }
         });
 

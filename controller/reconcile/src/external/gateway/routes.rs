@@ -35,11 +35,13 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
         ("TCPRoute", &view.tcp_routes),
         ("UDPRoute", &view.udp_routes),
     ];
+
     let indexes = gateways
         .iter()
         .enumerate()
-        .map(|(at, gateway)| ((gateway.kind(), Key::clone(&gateway.object.identity.key)), at))
+        .map(|(index, gateway)| ((gateway.kind(), Key::clone(&gateway.object.identity.key)), index))
         .collect();
+
     let documents = tables
         .into_iter()
         .flat_map(|(kind, table)| table.iter().map(move |(key, object)| (Referrer { view, kind, key }, object)));

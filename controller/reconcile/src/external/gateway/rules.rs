@@ -42,10 +42,11 @@ pub fn parse(spec: &Value, backends: &mut Backends<'_>) -> Verdict<Vec<Rule>> {
     if !backends.from.is_http() && rules.len() > 1 {
         return unsupported("this kind of route cannot have several rules; put all backendRefs into one");
     }
+
     let mut patterns = 0;
-    let numbered = rules.iter().enumerate().map(|(at, spec)| {
+    let numbered = rules.iter().enumerate().map(|(index, spec)| {
         let rule = rule(spec, backends, &mut patterns);
-        rule.or_else(|error| fault(error.reason, format!("spec.rules[{at}]: {}", error.message)))
+        rule.or_else(|error| fault(error.reason, format!("spec.rules[{index}]: {}", error.message)))
     });
     numbered.collect()
 }
@@ -115,10 +116,12 @@ fn terms(from: &Referrer<'_>, timeouts: &Timeouts) -> Verdict<ProxyOptions> {
         time.or_else(|_| unsupported(format!("{text:?} is not a duration such as 1m30s")))
     });
     let durations: Vec<_> = durations.collect::<Verdict<_>>()?;
+
     // A gRPC stream may be idle for a long time, and calls have their own deadlines.
     if durations.is_empty() && from.kind != "GRPCRoute" {
         return Ok(ProxyOptions::default());
     }
+
     let whole_timeout =
         durations.into_iter().filter(|time| !time.is_zero()).min().map(|time| time.min(ProxyOptions::TIMEOUT_MAX));
     Ok(ProxyOptions { answer_timeout: ProxyOptions::TIMEOUT_MAX, whole_timeout, ..ProxyOptions::default() })

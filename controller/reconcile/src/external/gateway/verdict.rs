@@ -38,11 +38,10 @@ pub fn has_only(text: &str, marks: &str) -> bool {
 }
 
 pub fn is_path(path: &str) -> Verdict {
-    match (path.is_empty() || path.starts_with('/')) && has_only(path, "-._~!$&'()*+,;=:@%/") {
-        true => Ok(()),
-        false => {
-            unsupported(format!("{path:?} is not a valid path: start with / and percent-encode special characters"))
-        }
+    if (path.is_empty() || path.starts_with('/')) && has_only(path, "-._~!$&'()*+,;=:@%/") {
+        Ok(())
+    } else {
+        unsupported(format!("{path:?} is not a valid path: start with / and percent-encode special characters"))
     }
 }
 

@@ -53,16 +53,19 @@ async fn sync_once(server: &ServerState) -> anyhow::Result<()> {
 fn ensure_step(server: &ServerState, step: Option<&Rotation>) -> anyhow::Result<()> {
     let cluster_ca = &server.cluster_ca;
     let _guard = cluster_ca.lock();
+
     if let Some(rotation) = step
         && (rotation.bundle() != cluster_ca.bundle() || !is_issuer(&cluster_ca.ca(), rotation))
     {
         cluster_ca.apply_step(server, rotation)?;
         write_admin_kubeconfig(server)?;
     }
+
     if skiff_identity::issuer_hash(&server.own.pair().certificate) != cluster_ca.ca().hash().ok() {
         renew::renew(server)?;
         write_admin_kubeconfig(server)?;
     }
+
     Ok(())
 }
 

@@ -83,25 +83,25 @@ impl RotationHandler {
         let json = skiff_json::to_vec(&next).map_err(rejected)?;
         let txn = Txn { compare: vec![Compare::mod_revision(STEP, revision)], ..Txn::of(Op::put(STEP, json)) };
         let response = self.store.txn(txn).await.map_err(failed)?;
-        match response.succeeded {
-            true => {
-                tracing::info!(step = next.step.as_str(), "CA rotation advanced to the next step");
-                Ok(next)
-            }
-            false => Err(rejected("another command has just advanced the rotation; check `skiff ca status`")),
+        if !response.succeeded {
+            return Err(rejected("another command has just advanced the rotation; check `skiff ca status`"));
         }
+
+        tracing::info!(step = next.step.as_str(), "CA rotation advanced to the next step");
+        Ok(next)
     }
 
     async fn check_applied(&self, stored: &Rotation) -> Result<(), NodeApiError> {
         let waiting = self.waiting(stored).await?;
-        match waiting.is_empty() {
-            true => Ok(()),
-            false => Err(rejected(format!(
+        if !waiting.is_empty() {
+            return Err(rejected(format!(
                 "the step {:?} has not been applied everywhere yet; waiting for {}",
                 stored.step.as_str(),
                 waiting.join(", ")
-            ))),
+            )));
         }
+
+        Ok(())
     }
 
     async fn waiting(&self, stored: &Rotation) -> Result<Vec<String>, NodeApiError> {

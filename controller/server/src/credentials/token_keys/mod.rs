@@ -140,16 +140,19 @@ async fn sync_once(server: &ServerState, applied: &mut Option<Revision>) -> anyh
 async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyhow::Result<()> {
     let key = format!("{REPORTS}{:x}", server.store.id());
     let report = ids(keys)?.join(",");
+
     if is_planned {
         server.files.save_token_keys(keys)?;
     }
     if let Some(api) = server.api.get() {
         api.token_signer().replace_keys(keys)?;
     }
+
     let stored = server.store.range(local(KeyRange::key(key.clone()))).await?.kvs;
     if stored.first().is_none_or(|kv| kv.value != report.as_bytes()) {
         server.store.txn(Txn::of(Op::put(key, report))).await?;
     }
+
     Ok(())
 }
 

@@ -53,6 +53,7 @@ pub fn watch_id(id: i64, is_fragment: bool, space: &mut [u8; 16]) -> &[u8] {
         encode_key(FRAGMENT, WireType::Varint, &mut rest);
         encode_varint(1, &mut rest);
     }
+
     let left = rest.len();
     let used = space.len() - left;
     &space[..used]
@@ -105,10 +106,13 @@ impl<'n> Events<'n> {
             bytes.freeze()
         };
 
-        let mut parts = self.batches.iter().map(|published| match is_unfiltered {
-            // Shared with other streams that watch the same range.
-            true => published.encoded[usize::from(filter.prev_kv)].get_or_init(|| encode(published)).clone(),
-            false => encode(published),
+        let mut parts = self.batches.iter().map(|published| {
+            if is_unfiltered {
+                // Shared with other streams that watch the same range.
+                published.encoded[usize::from(filter.prev_kv)].get_or_init(|| encode(published)).clone()
+            } else {
+                encode(published)
+            }
         });
         match (parts.next(), parts.len()) {
             (Some(part), 0) => part,
@@ -127,6 +131,7 @@ impl<'n> Events<'n> {
         let mut parts = Vec::new();
         let mut part = BytesMut::new();
         let mut event = BytesMut::new();
+
         for wanted in self.batches.iter().flat_map(|batch| &batch.events).filter(|event| filter.wants(event)) {
             push(wanted, filter.prev_kv, &mut event);
             if !part.is_empty() && part.len() + event.len() > bytes_max {
@@ -135,6 +140,7 @@ impl<'n> Events<'n> {
             part.extend_from_slice(&event);
             event.clear();
         }
+
         if !part.is_empty() {
             parts.push(part.freeze());
         }

@@ -468,9 +468,10 @@ impl Session {
     /// Sends the progress notifications that are due, except to watches that are catching up.
     async fn send_progress(&mut self) -> Result<(), Disconnected> {
         let reached = self.reach().await?;
+
         let now = Instant::now();
-        while let Some((at, id)) = self.due.first().copied().filter(|(at, _)| *at <= now) {
-            self.due.remove(&(at, id));
+        while let Some((deadline, id)) = self.due.first().copied().filter(|(deadline, _)| *deadline <= now) {
+            self.due.remove(&(deadline, id));
             let Some(registered) = self.registered.get_mut(&id) else { continue };
             let next = now + self.api.settings.progress_every;
             registered.due = Some(next);
@@ -481,6 +482,7 @@ impl Session {
                 self.flush_if_full().await?;
             }
         }
+
         Ok(())
     }
 

@@ -83,11 +83,13 @@ impl Body for StreamBody {
         if self.ended {
             return Poll::Ready(None);
         }
+
         let status = match ready!(self.pieces.poll_recv(cx)) {
             Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
+
         self.ended = true;
         let mut trailers = http::HeaderMap::new();
         // This fails only for text that is invalid in a header, and ours is plain.

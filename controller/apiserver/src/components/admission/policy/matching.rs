@@ -26,9 +26,10 @@ impl<'a> PolicyRequest<'a> {
     pub async fn of(admission: &Admission<'a>, object: &Value) -> Result<Option<PolicyRequest<'a>>, Status> {
         let Some(subject) = Subject::of(admission, object)? else { return Ok(None) };
 
-        let namespace = match subject.namespace.is_empty() || subject.kind.is("", "Namespace") {
-            true => Value::Null,
-            false => subject.namespace_object(object).await?.map_or(Value::Null, namespace_object),
+        let namespace = if subject.namespace.is_empty() || subject.kind.is("", "Namespace") {
+            Value::Null
+        } else {
+            subject.namespace_object(object).await?.map_or(Value::Null, namespace_object)
         };
         Ok(Some(PolicyRequest { subject, namespace }))
     }

@@ -34,6 +34,7 @@ pub fn options(kind: &str, query: &Query) -> Value {
     let mut options = Map::new();
     options.insert("kind".into(), json!(kind));
     options.insert("apiVersion".into(), json!("v1"));
+
     for field in fields(kind) {
         let (name, value) = match field {
             Flag(name) => (name, query.flag(name).then_some(json!(true))),
@@ -47,6 +48,7 @@ pub fn options(kind: &str, query: &Query) -> Value {
         };
         options.extend(value.map(|value| (name.to_owned(), value)));
     }
+
     Value::Object(options)
 }
 

@@ -201,10 +201,11 @@ impl ClaimRules {
 
     fn check_audience(&self, claims: &Value) -> Result<(), String> {
         let found = texts(claims.get("aud").unwrap_or(&Value::Null), "aud")?;
-        match found.iter().any(|audience| self.audiences.contains(audience)) {
-            true => Ok(()),
-            false => Err(format!("expected audience in {:?} got {found:?}", self.audiences)),
+        if !found.iter().any(|audience| self.audiences.contains(audience)) {
+            return Err(format!("expected audience in {:?} got {found:?}", self.audiences));
         }
+
+        Ok(())
     }
 
     fn username(&self, claims: &Value) -> Result<String, String> {

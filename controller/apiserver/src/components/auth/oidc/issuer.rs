@@ -122,12 +122,14 @@ async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
         other => other.to_owned(),
     };
     let ca = config.certificate_authority.as_bytes();
-    let found: Value = skiff_json::from_slice(&download(&discovery, ca).await?)
+    let document: Value = skiff_json::from_slice(&download(&discovery, ca).await?)
         .map_err(|error| format!("{discovery} is not valid JSON: {error}"))?;
-    let issuer = meta::str_at(&found, &["issuer"]);
+
+    let issuer = meta::str_at(&document, &["issuer"]);
     if issuer != config.url {
         return Err(format!("{discovery} names the issuer {issuer:?}, expected {:?}", config.url));
     }
-    let keys = meta::str_at(&found, &["jwks_uri"]);
+
+    let keys = meta::str_at(&document, &["jwks_uri"]);
     KeySet::read(&download(keys, ca).await?).map_err(|reason| format!("{keys}: {reason}"))
 }

@@ -25,13 +25,16 @@ impl<'t> Token<'t> {
     pub fn read(text: &'t str) -> Option<Token<'t>> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
+
         let json = |part: &str| skiff_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
         let header = json(header)?;
         let claims = json(payload)?;
+
         // No critical header extensions are supported (RFC 7515, 4.1.11).
         if header.get("crit").is_some() {
             return None;
         }
+
         let text = |key: &str| meta::str_at(&header, &[key]).to_owned();
         Some(Token {
             signed,
@@ -96,6 +99,7 @@ impl Key {
         if text("use") == "enc" {
             return None;
         }
+
         let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
         let material = match (text("kty"), text("crv")) {
             ("RSA", _) => Material::Rsa { n: bytes("n")?, e: bytes("e")? },
@@ -103,6 +107,7 @@ impl Key {
             ("EC", "P-384") => Material::P384(point()?),
             _ => return None,
         };
+
         Some(Key { id: text("kid").into(), algorithm: text("alg").into(), material })
     }
 
@@ -111,6 +116,7 @@ impl Key {
         if !self.algorithm.is_empty() && self.algorithm != token.algorithm {
             return false;
         }
+
         let signed = token.signed.as_bytes();
         let signature = token.signature.as_slice();
         match (&self.material, token.algorithm.as_str()) {
@@ -137,20 +143,23 @@ impl KeySet {
         let set: Value =
             skiff_json::from_slice(json).map_err(|error| format!("the key set is not valid JSON: {error}"))?;
         let keys: Vec<Key> = meta::list_at(&set, &["keys"]).iter().filter_map(Key::read).collect();
-        match keys.is_empty() {
-            true => Err("the key set has no RSA, P-256 or P-384 key".into()),
-            false => Ok(KeySet(keys)),
+        if keys.is_empty() {
+            return Err("the key set has no RSA, P-256 or P-384 key".into());
         }
+
+        Ok(KeySet(keys))
     }
 
     pub fn verify(&self, token: &Token<'_>) -> Verdict {
         if rsa(&token.algorithm).is_none() && !matches!(token.algorithm.as_str(), "ES256" | "ES384") {
             return Verdict::Forged;
         }
+
         let mut named = self.0.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
         if named.peek().is_none() {
             return Verdict::UnknownKey;
         }
+
         match named.any(|key| key.has_signed(token)) {
             true => Verdict::Signed,
             // A token without a key ID may be signed by a newer key.

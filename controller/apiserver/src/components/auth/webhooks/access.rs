@@ -203,9 +203,10 @@ impl AccessWebhook {
 
     fn failed(&self, reason: &str) -> Decision {
         tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, why = %reason, "authorization webhook call failed");
-        match self.denies_on_failure {
-            true => Decision::Deny(format!("the call to authorizer {} failed", self.name)),
-            false => Decision::NoOpinion(String::new()),
+        if self.denies_on_failure {
+            Decision::Deny(format!("the call to authorizer {} failed", self.name))
+        } else {
+            Decision::NoOpinion(String::new())
         }
     }
 
@@ -245,6 +246,7 @@ fn with_empty_fields(mut spec: Value) -> Value {
             object[*name] = empty.clone();
         }
     };
+
     fill(&mut spec, &["user", "uid"], &json!(""));
     fill(&mut spec, &["groups"], &json!([]));
     fill(&mut spec, &["extra"], &json!({}));
@@ -252,6 +254,7 @@ fn with_empty_fields(mut spec: Value) -> Value {
         let texts = ["namespace", "verb", "group", "version", "resource", "subresource", "name"];
         fill(resource, &texts, &json!(""));
     }
+
     spec
 }
 

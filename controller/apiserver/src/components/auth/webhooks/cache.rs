@@ -32,6 +32,7 @@ impl<T: Clone> TtlCache<T> {
         if ttl.is_zero() {
             return;
         }
+
         let now = Instant::now();
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
@@ -41,6 +42,7 @@ impl<T: Clone> TtlCache<T> {
         if entries.len() >= ENTRIES_MAX {
             entries.clear();
         }
+
         entries.insert(Sha256::digest(request).into(), (response, now + ttl));
     }
 }

@@ -153,6 +153,7 @@ fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(S
             _ => {}
         }
     }
+
     let value = match value {
         Some(value) => value,
         // An absent value is the zero of its type.
@@ -161,6 +162,7 @@ fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(S
         }
         None => single(field, Scalar::Bytes(&[]), limits)?,
     };
+
     Ok((key, value))
 }
 
@@ -191,9 +193,10 @@ fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result
         (Type::IntOrString, Scalar::Bytes(bytes)) => int_or_string(bytes)?,
         (Type::Raw, Scalar::Bytes(bytes)) => {
             let text = first_bytes(bytes)?;
-            match text.is_empty() {
-                true => Value::Null,
-                false => skiff_json::from_slice(text).map_err(|_| DecodeError::Raw(field.name.into()))?,
+            if text.is_empty() {
+                Value::Null
+            } else {
+                skiff_json::from_slice(text).map_err(|_| DecodeError::Raw(field.name.into()))?
             }
         }
         (Type::Strings, Scalar::Bytes(bytes)) => {
@@ -238,6 +241,7 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
+
     let mut seconds = 0;
     let mut nanos = 0;
     for item in Wire(bytes) {
@@ -247,9 +251,10 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
             _ => {}
         }
     }
-    let Ok(at) = Timestamp::new(seconds, nanos) else { return Ok(Value::Null) };
+
+    let Ok(timestamp) = Timestamp::new(seconds, nanos) else { return Ok(Value::Null) };
     let format = if micro { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
-    Ok(json!(at.strftime(format).to_string()))
+    Ok(json!(timestamp.strftime(format).to_string()))
 }
 
 /// Nanoseconds, as Go writes them: `30s`.
@@ -275,6 +280,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
             _ => {}
         }
     }
+
     Ok(if is_text { json!(text) } else { json!(number) })
 }
 
@@ -307,6 +313,7 @@ impl<'a> Wire<'a> {
     fn field(&mut self) -> Result<(u64, Scalar<'a>), DecodeError> {
         let key = varint(&mut self.0)?;
         let number = key >> 3;
+
         let value = match key & 7 {
             0 => Scalar::Number(varint(&mut self.0)?),
             1 => Scalar::Number(u64::from_le_bytes(self.fixed()?)),
@@ -319,6 +326,7 @@ impl<'a> Wire<'a> {
             }
             _ => return Err(DecodeError::WireType(number)),
         };
+
         Ok((number, value))
     }
 

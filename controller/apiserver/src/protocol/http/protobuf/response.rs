@@ -64,6 +64,7 @@ pub fn list(list: &List, metadata: &Value, shape: Shape) -> Result<Bytes, Status
     let (api_version, name, descriptor) = describe_type(&list.kind, shape)?;
     let name = if name == PARTIAL { format!("{PARTIAL}List") } else { list.kind.list_kind.clone() };
     let size = list.items.iter().map(|item| item.bytes.len()).sum::<usize>();
+
     wrap_in_envelope(&api_version, &name, size, |writer| {
         if let Some(descriptor) = table::common("ListMeta") {
             writer.field(1, descriptor, metadata.to_string().as_bytes())?;

@@ -125,6 +125,7 @@ fn load() -> Tables {
             }
         }
     }
+
     tables.messages = rows.iter().map(|(section, fields)| message_row(section, fields, &tables.index)).collect();
     add_lists(&mut tables);
     tables
@@ -134,11 +135,18 @@ fn load() -> Tables {
 fn add_lists(tables: &mut Tables) {
     let common = |name: &str| tables.index.get(&format!("{COMMON}:{name}")).copied();
     let (Some(list), Some(metadata)) = (common("ListMeta"), common("ObjectMeta")) else { return };
+
     // The table is still being built, so lookups by name are not allowed here.
-    let is_object =
-        |at: usize| tables.messages[at].numbered(1).is_some_and(|field| field.field_type == Type::Message(metadata));
-    let kinds: Vec<(String, usize)> =
-        tables.index.iter().filter(|(_, at)| is_object(**at)).map(|(name, at)| (format!("{name}List"), *at)).collect();
+    let is_object = |index: usize| {
+        tables.messages[index].numbered(1).is_some_and(|field| field.field_type == Type::Message(metadata))
+    };
+    let kinds: Vec<(String, usize)> = tables
+        .index
+        .iter()
+        .filter(|(_, index)| is_object(**index))
+        .map(|(name, index)| (format!("{name}List"), *index))
+        .collect();
+
     for (name, item) in kinds {
         let field = |number, name, shape, field_type| Field { number, name, shape, field_type, zero: Zero::Absence };
         let fields = vec![

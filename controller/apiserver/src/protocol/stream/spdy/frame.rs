@@ -69,9 +69,11 @@ pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
     let first = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let is_final = bytes[4] & FLAG_FIN != 0;
     let len = u32::from_be_bytes([0, bytes[5], bytes[6], bytes[7]]) as usize;
+
     if first & CONTROL == 0 {
         return Ok(Head::Data { stream: first, fin: is_final, len });
     }
+
     let version = (first >> 16) as u16 & 0x7fff;
     if version != VERSION {
         return Err(FrameError::Version(version));
@@ -79,6 +81,7 @@ pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
     if len > CONTROL_BYTES_MAX {
         return Err(FrameError::TooLarge(len));
     }
+
     Ok(Head::Control { kind: first as u16, fin: is_final, len })
 }
 

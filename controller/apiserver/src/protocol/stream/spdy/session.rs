@@ -209,9 +209,11 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 let _ = queue.send((Incoming::Data(piece.into()), capacity)).await;
             }
         }
+
         if fin {
             self.streams.remove(&stream);
         }
+
         Ok(())
     }
 
@@ -240,8 +242,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             let reset = Frame::Reset { stream, status: REFUSED };
             return out.send(reset).await.map_err(|_| ReadError::Closed);
         }
+
         let reply = Frame::SynReply { stream, headers: Headers::new() };
         out.send(reply).await.map_err(|_| ReadError::Closed)?;
+
         let (queue, receive) = mpsc::channel(QUEUE);
         if !fin {
             self.streams.insert(stream, queue);

@@ -71,6 +71,7 @@ impl Writer {
     ) -> Result<Range<usize>, A::Error> {
         let begin = self.out.len();
         let first = self.parts.len();
+
         while let Some(found) = map.next_key_seed(Name(descriptor))? {
             let Some(field) = found else {
                 map.next_value::<IgnoredAny>()?;
@@ -82,6 +83,7 @@ impl Writer {
                 self.parts.push(Part { field, bytes: from..self.out.len() });
             }
         }
+
         let unordered = begin..self.out.len();
         self.arrange(descriptor, first);
         self.parts.truncate(first);
@@ -308,10 +310,12 @@ impl<'de> DeserializeSeed<'de> for Content<'_> {
         if self.field.field_type != Type::Raw || !self.is_one() {
             return json.deserialize_any(self);
         }
+
         let raw: &RawValue = serde::Deserialize::deserialize(json)?;
         if raw.get() == "null" {
             return self.visit_unit();
         }
+
         let begin = self.writer.out.len();
         self.writer.bytes(1, raw.get().as_bytes());
         self.writer.close(self.number, begin..begin);
@@ -385,10 +389,12 @@ impl<'de> Visitor<'de> for Content<'_> {
             self.skip_invalid();
             return Ok(());
         };
+
         while seq.next_element_seed(Content::entry(self.writer, number, field))?.is_some() {}
         if self.is_one() {
             self.writer.close(self.number, begin..begin);
         }
+
         Ok(())
     }
 
