@@ -127,6 +127,7 @@ pub fn texts(value: &Value) -> Vec<String> {
 /// Converts a file to flags of the command `name`, without those that `matches` already has.
 pub fn flags(root: &Command, name: &str, file: &[u8], matches: &ArgMatches) -> anyhow::Result<Vec<String>> {
     let (text, keys) = parse(file)?;
+
     let mut flags = Vec::new();
     for (key, value) in &keys {
         let converted = find(root, name, key).and_then(|arg| {

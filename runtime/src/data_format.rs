@@ -24,6 +24,7 @@ pub fn check(dir: &Path) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         bytes => bytes.context(on("read", &file))?,
     };
+
     let reason = match String::from_utf8_lossy(&bytes).trim().parse::<u32>() {
         Ok(1..=CURRENT) => return Ok(true),
         Ok(newer @ 1..) => format!(

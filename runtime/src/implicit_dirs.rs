@@ -31,6 +31,7 @@ pub fn create(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
         mark(dir, OsStr::new("."), IMPLICIT, 0);
         Ok(())
     })?;
+
     if created.get() {
         for ancestor in path.ancestors().skip(1) {
             let ancestor = sys::open_in_root(root.as_raw_fd(), ancestor, OFlag::O_PATH)?;
@@ -58,6 +59,7 @@ fn mark(parent: &OwnedFd, name: &OsStr, value: &[u8], flags: libc::c_int) {
 pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()> {
     let mut inherited = inherited_dirs(layers);
     inherited.retain(|(path, _)| upper.join(path).symlink_metadata().is_err());
+
     for (path, metadata) in inherited {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
         let dir = match sys::open_in_root(File::open(root)?.as_raw_fd(), &path, flags) {

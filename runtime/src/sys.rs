@@ -72,10 +72,12 @@ pub fn start_time(pid: i32) -> Option<u64> {
 pub fn open_in_root(root: RawFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let text = path.as_os_str().as_encoded_bytes();
     let path = cstring(if text.is_empty() { b"." } else { text })?;
+
     // SAFETY: open_how is plain data for which all zeros is valid.
     let mut how: libc::open_how = unsafe { std::mem::zeroed() };
     how.flags = (flags | OFlag::O_CLOEXEC).bits() as u64;
     how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
+
     let mut attempts = 0;
     loop {
         // SAFETY: path and how live for the call and the size is how's own.
@@ -279,6 +281,7 @@ pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
         check(result as libc::c_long)?;
         stat.stx_mnt_id
     };
+
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     // proc_pid_mountinfo(5): id, parent, device, root, mount point, options, then optional fields up to a dash.
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(&number.to_string()));

@@ -52,6 +52,7 @@ pub(crate) fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<Pat
     if shared {
         return Err(format!("the kernel parameter {name} cannot be set: the pod shares that namespace with the host"));
     }
+
     let path = swap_separators(&name);
     if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return Err(format!("{name:?} is not the name of a kernel parameter"));

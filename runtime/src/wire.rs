@@ -117,6 +117,7 @@ impl Decoder {
         if self.bytes.len() < 4 {
             return Ok(None);
         }
+
         let length = u32::from_be_bytes([self.bytes[0], self.bytes[1], self.bytes[2], self.bytes[3]]) as usize;
         if length > FRAME_BYTES_MAX {
             return Err(io::Error::other(format!("frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")));
@@ -124,6 +125,7 @@ impl Decoder {
         if self.bytes.len() < 4 + length {
             return Ok(None);
         }
+
         let message = serde_json::from_slice(&self.bytes[4..4 + length])?;
         self.bytes.drain(..4 + length);
         if self.bytes.is_empty() {
@@ -138,12 +140,14 @@ impl Decoder {
         let mut space = nix::cmsg_space!([RawFd; 4]);
         let mut slices = [IoSliceMut::new(&mut chunk)];
         let message = recvmsg::<()>(socket, &mut slices, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(fds) = control {
                 // SAFETY: the kernel just created these descriptors for this process, and nothing else owns them.
                 self.fds.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
             }
         }
+
         let count = message.bytes;
         self.bytes.extend_from_slice(&chunk[..count]);
         Ok(count)

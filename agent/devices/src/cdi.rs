@@ -116,6 +116,7 @@ pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceE
             }
         }
     }
+
     Ok(choose(&specs, names).map_err(|error| format!("{error} (looked in {dirs:?}{broken})"))?)
 }
 
@@ -205,11 +206,13 @@ impl DeviceNode {
             (self.gid, found.gid()),
             (self.file_mode.map(|mode| mode & 0o777), found.mode() & 0o777),
         ];
+
         if requested.iter().any(|(requested, is)| requested.is_some_and(|requested| requested != *is)) {
             return Err(format!(
                 "CDI device node {path} specifies a uid, gid or fileMode that differs from the host file; change the host file to match"
             ).into());
         }
+
         Ok(path.into())
     }
 }

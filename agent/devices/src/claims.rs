@@ -122,6 +122,7 @@ impl ClaimManager {
 
     async fn release(&self, record: &PreparedClaim) -> Result<(), String> {
         let _turn = self.lock_driver(record).await;
+
         let is_last = self.records.borrow().iter().all(|other| other.is(record) || !other.shares(record));
         if is_last {
             let request = ClaimList { claims: vec![record.claim.clone()] };
@@ -131,6 +132,7 @@ impl ClaimManager {
             let result = response.claims.get(&record.claim.uid);
             check_claim_result("NodeUnprepareResources", result.map(|result| result.error.as_str()))?;
         }
+
         self.replace(record, None).await
     }
 

@@ -232,12 +232,14 @@ fn bind(dir: &Path) -> io::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(&kubelet_socket).is_ok() {
         return Err(io::Error::other("another node or a kubelet is listening on this socket"));
     }
+
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
             std::fs::remove_file(entry.path())?;
         }
     }
+
     let listener = UnixListener::bind(&kubelet_socket)?;
     std::fs::set_permissions(&kubelet_socket, PermissionsExt::from_mode(0o600))?;
     Ok(listener)

@@ -46,8 +46,10 @@ impl Plugin {
                 }
             }
         };
+
         let mut client = DevicePluginClient::new(call_with_timeout("at its socket", dial).await?);
         let options = call_with_timeout("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
+
         // No timeout: the response starts with the first list, which depends on hardware discovery.
         let lists = client.list_and_watch(Empty {}).await;
         let lists = lists.map_err(|status| format!("its plugin failed at ListAndWatch: {:.500}", status.message()))?;

@@ -56,10 +56,12 @@ pub async fn serve(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io
 fn request(body: &[u8]) -> Result<RegisterRequest, &'static str> {
     let request =
         body.get(5..).and_then(|bytes| RegisterRequest::decode(bytes).ok()).ok_or("invalid RegisterRequest")?;
+
     let is_word = |text: &str, most: usize| {
         let ends_well = text.trim_matches(['-', '_', '.']) == text && (1..=most).contains(&text.len());
         ends_well && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
     };
+
     let (domain, name) = request.resource_name.split_once('/').unwrap_or_default();
     if request.version != "v1beta1" {
         Err("this node supports only version v1beta1")

@@ -113,12 +113,14 @@ pub(crate) fn reply_to(request: &Message) -> Message {
     reply.metadata.checking_disabled = request.metadata.checking_disabled;
     reply.metadata.recursion_available = true;
     reply.add_queries(request.queries.iter().cloned());
+
     if let Some(offered) = &request.edns {
         let mut edns = Edns::new();
         // RFC 3225, 3.
         edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(offered.flags().dnssec_ok);
         reply.set_edns(edns);
     }
+
     reply
 }
 

@@ -58,11 +58,13 @@ impl Cache {
     pub fn put(&mut self, question: Question, answer: &Message, now: Instant) {
         let bytes = answer.to_vec().ok().filter(|bytes| bytes.len() <= ENTRY_BYTES_MAX);
         let Some((seconds, answer)) = cache_ttl_s(answer).zip(bytes) else { return };
+
         if self.0.len() >= ENTRIES_MAX {
             // Evict expired entries, then arbitrary ones down to three quarters, so that eviction is rare.
             let mut slots = 0..ENTRIES_MAX * 3 / 4;
             self.0.retain(|_, entry| now < entry.at + entry.ttl && slots.next().is_some());
         }
+
         self.0.insert(
             question,
             Entry { answer, at: now, ttl: Duration::from_secs(seconds.into()), is_prefetched: false },

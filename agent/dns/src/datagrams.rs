@@ -74,6 +74,7 @@ fn send_some(socket: &UdpSocket, datagrams: &[(Vec<u8>, SocketAddr)]) -> io::Res
         header
     };
     let mut headers: Vec<_> = parts.iter().map(header).collect();
+
     // SAFETY: the headers point into `parts`, which outlives the call and is only read; an IoSlice is laid out as an
     // iovec.
     let sent = unsafe { libc::sendmmsg(socket.as_raw_fd(), headers.as_mut_ptr(), headers.len() as u32, 0) };

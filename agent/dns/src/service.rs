@@ -122,9 +122,10 @@ impl ServiceNames {
             return exists.then(|| if is_requested(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
         }
 
-        let addresses: BTreeSet<IpAddr> = match beneath.is_empty() && !self.is_headless() {
-            true => self.cluster_ips.clone(),
-            false => self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect(),
+        let addresses: BTreeSet<IpAddr> = if beneath.is_empty() && !self.is_headless() {
+            self.cluster_ips.clone()
+        } else {
+            self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect()
         };
         addresses.first()?;
         let records = addresses.into_iter().map(RData::from).filter(|record| is_requested(record.record_type()));

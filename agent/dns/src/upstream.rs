@@ -82,6 +82,7 @@ async fn over_udp(upstream: SocketAddr, question: &Message) -> io::Result<Messag
     let socket = UdpSocket::bind(unspecified).await?;
     socket.connect(upstream).await?;
     socket.send(&question.to_vec().map_err(io::Error::other)?).await?;
+
     let mut buffer = vec![0; 4096];
     loop {
         let length = socket.recv(&mut buffer).await?;

@@ -73,6 +73,7 @@ impl Zone {
         let (namespace, name) = DNS_SERVICE;
         let dns = dns_ip
             .map(|ip| (ip, Arc::new(ServiceNames::for_cluster_dns(&format!("{name}.{namespace}.svc.{domain}"), ip))));
+
         Zone {
             start_of_authority: RData::SOA(SOA::new(authority, mailbox, 1, 7200, 1800, 86400, TTL_S)),
             services: OrdMap::new(),
@@ -153,17 +154,19 @@ impl Zone {
     fn find_once(&self, name: &Name, kind: RecordType) -> Lookup {
         let name = name.to_lowercase().to_ascii();
         let name = name.trim_end_matches('.');
-        if let Some(searched) = self.strip_domain(name).and_then(|strip_domain| strip_domain.strip_suffix(".search")) {
+        if let Some(searched) = self.strip_domain(name).and_then(|relative| relative.strip_suffix(".search")) {
             return self.expand_search(searched, kind);
         }
+
         let Some(records) = self.records(name, kind) else {
-            return self.strip_domain(name).map_or(Lookup::OutOfZone, |strip_domain| synthesize(strip_domain, kind));
+            return self.strip_domain(name).map_or(Lookup::OutOfZone, |relative| synthesize(relative, kind));
         };
         if let [RData::CNAME(CNAME(target))] = &*records
             && kind != RecordType::CNAME
         {
             return Lookup::Alias { targets: vec![target.clone()], records: None };
         }
+
         let picked: Vec<RData> =
             records.into_iter().filter(|record| kind == RecordType::ANY || record.record_type() == kind).collect();
         if picked.is_empty() { Lookup::NoData } else { Lookup::Records(picked) }
@@ -257,15 +260,17 @@ impl Zone {
     /// The PTR records for a reverse name.
     fn reverse(&self, name: &str) -> Option<Vec<RData>> {
         let ip = parse_reverse_name(name)?;
-        let by_address = self.by_address.range((ip, Arc::default())..).take_while(|(at, _)| *at == ip);
+        let by_address = self.by_address.range((ip, Arc::default())..).take_while(|(address, _)| *address == ip);
         let services = by_address.filter_map(|(_, key)| self.services.get(&**key));
-        let dns = self.dns.iter().filter(|(at, _)| *at == ip).map(|(_, names)| names);
+        let dns = self.dns.iter().filter(|(address, _)| *address == ip).map(|(_, names)| names);
         let mut names: Vec<_> =
             services.chain(dns).take(RECORDS_MAX).filter_map(|names| names.reverse_name(ip)).collect();
+
         // Clients take the first record, so a pod's stable name must not compete with its names behind cluster IPs.
         if names.iter().any(|(_, is_incidental)| !is_incidental) {
             names.retain(|(_, is_incidental)| !is_incidental);
         }
+
         let mut seen = BTreeSet::new();
         names.retain(|(name, _)| seen.insert(name.clone()));
         (!names.is_empty()).then(|| names.into_iter().map(|(name, _)| RData::PTR(PTR(name))).collect())

@@ -68,6 +68,7 @@ impl Monitor {
         let mut fds: Vec<_> = sockets.map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN)).collect();
         // An interrupted wait only returns early.
         let _ = poll(&mut fds, PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
+
         let mut changes = Changes::default();
         if let Some((socket, protocol)) = &mut self.routes {
             let is_complete = socket.drain(|message| changes.note_route(message, *protocol));
@@ -77,6 +78,7 @@ impl Monitor {
             let is_complete = socket.drain(|message| changes.note_nftables(message));
             changes.overrun = !is_complete;
         }
+
         changes
     }
 }

@@ -424,14 +424,17 @@ fn address_message(kind: u16, flags: i32, address: &Address) -> Message {
     let flags = if address.ip.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
     message.raw(&[wire::family(address.ip), address.prefix, flags, address.scope]).raw(&address.index.to_ne_bytes());
     message.address(libc::IFA_LOCAL, address.ip).address(libc::IFA_ADDRESS, address.ip);
+
     if address.ip.is_ipv4() && address.prefix < 31 {
         message.address(libc::IFA_BROADCAST, Cidr::around(address.ip, address.prefix).last());
     }
+
     // IPv6 ignores the requested scope. A permanent but deprecated address is likewise the last choice as a source (RFC
     // 6724, rule 3).
     if address.ip.is_ipv6() && address.scope == libc::RT_SCOPE_HOST {
         message.attr(libc::IFA_CACHEINFO, [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).as_flattened());
     }
+
     message
 }
 

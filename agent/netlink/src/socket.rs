@@ -105,14 +105,17 @@ impl Socket {
         let mut attempts = ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0)));
         let taken = Err(nix::Error::EADDRINUSE);
         attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
+
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0)).map_err(fail)?;
         setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(fail)?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(fail)?;
+
         // These options add error messages and stop errors from echoing the request. Old kernels lack them and report
         // only the errno.
         for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
             let _ = set_option(&fd, libc::SOL_NETLINK, option, &1);
         }
+
         Ok(Socket { fd, sequence: 1, buffer: vec![0; 256 << 10] })
     }
 
@@ -135,6 +138,7 @@ impl Socket {
             step(libc::BPF_RET | libc::BPF_K, 0, 0),
             step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
         ];
+
         let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
         set_option(&self.fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
             .map_err(|error| Error::new("filter netlink notifications", error))
@@ -162,6 +166,7 @@ impl Socket {
         message.add_flags(libc::NLM_F_ACK);
         let sequence = self.next();
         self.send(operation, message.finish(sequence))?;
+
         loop {
             let length = self.receive(operation)?;
             for got in wire::messages(&self.buffer[..length]).filter(|got| got.sequence == sequence) {

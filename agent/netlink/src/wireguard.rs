@@ -46,9 +46,11 @@ impl Wireguard {
     pub fn open(device: &'static str) -> Result<Option<Wireguard>> {
         let mut socket = Socket::generic()?;
         let mut family = None;
+
         let mut message = Message::new(libc::GENL_ID_CTRL as u16, 0);
         message.raw(&[libc::CTRL_CMD_GETFAMILY as u8, VERSION]).text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
         let id = |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
+
         match socket.query("look up the WireGuard netlink family", message, |payload| {
             family = id(payload).map(u16::from_ne_bytes)
         }) {

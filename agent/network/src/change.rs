@@ -209,9 +209,11 @@ fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Ve
         layout::concat_types(&[batch.family().address(), layout::PORT]),
         &elements,
     );
-    let mut rule = match sticky {
-        true => vec![Expr::Load(Load::Source, REG[1]), Expr::Hash { from: REG[1], to: REG[0], modulus }],
-        false => vec![Expr::Random { register: REG[0], modulus }],
+
+    let mut rule = if sticky {
+        vec![Expr::Load(Load::Source, REG[1]), Expr::Hash { from: REG[1], to: REG[0], modulus }]
+    } else {
+        vec![Expr::Random { register: REG[0], modulus }]
     };
     rule.extend([
         Expr::LookupAnonymous { set, from: REG[0], to: REG[0] },

@@ -43,10 +43,12 @@ fn decide(now: Option<Detour>, mut responds: impl FnMut(Target) -> bool) -> (Opt
     if responds(Target::Pods) {
         return (working, true);
     }
+
     let is_testing = now == Some(Detour::Testing);
     if !responds(if is_testing { Target::Tunnel } else { Target::Machine }) {
         return (now, false);
     }
+
     // An outage may have ended between the two probes.
     match responds(Target::Pods) {
         true => (working, true),
@@ -117,6 +119,7 @@ fn switch(
 ) -> Result<(), String> {
     inner.routing.detours.remove(to);
     inner.routing.detours.extend(after.map(|detour| (*to, detour)));
+
     match inner.routing.refresh(&mut inner.rt, &inner.config) {
         Err(error) => return Err(format!("cannot change the route to node {node} ({to}): {error:#}")),
         Ok(()) if after == Some(Detour::Tunnelled) => {

@@ -34,6 +34,7 @@ impl AddressPool {
         if self.taken.len() as u64 >= span {
             return None;
         }
+
         for step in 0..span {
             let offset = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
             let address = self.range.nth(offset)?;

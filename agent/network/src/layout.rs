@@ -120,6 +120,7 @@ pub fn reset_deleted_pods(batch: &mut Batch, own_range: Cidr) {
     // After translation.
     let hook = Hook { kind: Kind::Filter, number: 0, priority: 0, device: None, drop: false };
     batch.add_chain(&Chain { name: DEPARTED.to_owned(), hook: Some(hook) });
+
     let mut rule = Expr::within(Load::Destination, own_range, true);
     rule.extend([
         Expr::Load(Load::Destination, REG_1),

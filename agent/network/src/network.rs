@@ -190,11 +190,12 @@ impl Network {
     /// or will be retried elsewhere. Only then may the pod terminate, because a busy pod may have dropped SYNs and
     /// would reset their retransmissions.
     pub async fn settle(&self) -> Result<()> {
-        let has_pending = |inner: &mut Inner| match std::mem::take(&mut inner.lost_endpoints) {
-            true => {
+        let has_pending = |inner: &mut Inner| {
+            if std::mem::take(&mut inner.lost_endpoints) {
                 inner.stacks.iter_mut().try_fold(false, |has_any, stack| Ok(has_any || stack.has_unreplied_flows()?))
+            } else {
+                Ok(false)
             }
-            false => Ok(false),
         };
         if self.with(has_pending).await? {
             tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
@@ -541,10 +542,12 @@ impl Inner {
         for device in std::mem::take(&mut self.desired).pods.into_values().filter_map(|pod| pod.device) {
             self.rt.delete_link(device)?;
         }
+
         netns::inside_file(&self.namespace, || self.routing.teardown(&mut self.rt))??;
         for route in self.rt.routes()?.iter().filter(|route| route.protocol == PROTOCOL) {
             self.rt.delete_route(route)?;
         }
+
         self.stacks.iter_mut().try_for_each(|stack| stack.teardown(&mut self.rt, self.loopback))?;
         self.stacks.iter().try_for_each(|stack| saved::remove(&self.config.state_dir, stack.family))?;
         host_ports::remove(&self.config.state_dir)

@@ -26,8 +26,10 @@ impl Observed {
         for route in rt.routes()? {
             routes.entry(route.to).or_default().push(route);
         }
+
         let links: BTreeMap<_, _> = rt.links()?.into_iter().map(|link| (link.index, link)).collect();
         let has_tunnel = links.values().any(|link| link.tunnel_source.is_some());
+
         Ok(Observed {
             links,
             addresses: rt.addresses()?,

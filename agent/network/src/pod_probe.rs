@@ -67,6 +67,7 @@ impl ProbePod {
         let settings = self.network.with(|inner| Ok((inner.config.dns_ip, inner.routing.pod_mtu(&inner.config))));
         let (dns_ip, mtu) = settings.await?;
         let namespace = self.namespace.try_clone()?;
+
         let run_probes = move || {
             std::thread::scope(|scope| {
                 let threads: Vec<_> = checks.iter().map(|check| scope.spawn(move || run(check, dns_ip, mtu))).collect();

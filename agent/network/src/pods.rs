@@ -152,14 +152,17 @@ fn configure_inside(spec: &VethSpec<'_>) -> Result<()> {
     for link in links.iter().filter(|link| link.name == "lo" || link.name == INSIDE) {
         rt.set_up(link.index)?;
     }
+
     let Some(inside) = links.iter().find(|link| link.name == INSIDE) else {
         return Err(Error::new("find eth0 in the pod", std::io::Error::from(std::io::ErrorKind::NotFound)));
     };
     let index = inside.index;
+
     for &ip in spec.ips {
         rt.add_address(Address::host(index, ip, libc::RT_SCOPE_UNIVERSE))?;
         add_default_route(&mut rt, index, ip)?;
     }
+
     spec.options.egress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))
 }
 

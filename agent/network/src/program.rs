@@ -288,6 +288,7 @@ fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<ChainB
     let external = external.map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let node_port = port.node_port.map(|number| (NODE_PORTS, port_key(key.protocol, number)));
     let elements: Vec<_> = external.chain(node_port).collect();
+
     let mut lines = if port.preserve_client_ip { from_cluster(key, port, cluster) } else { vec![ChainRule::Mark] };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
     is_wanted.then(|| {

@@ -97,6 +97,7 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
         })
     };
     let copies = if_alive(inner, read)??;
+
     let next = started + (SAVE_PAUSE_FACTOR * started.elapsed()).max(PERIOD / 2);
     if let Err(error) = copies.and_then(Copies::write) {
         tracing::warn!("cannot save a copy of the nftables tables: {error:#}");
@@ -114,11 +115,13 @@ impl Log {
         if repairs.restored.is_empty() {
             return;
         }
+
         if self.since.elapsed() > Duration::from_secs(60) {
             self.since = Instant::now();
             self.count = 0;
         }
         self.count += 1;
+
         let mut message = format!("repaired the node's network: restored {}", summary(&repairs.restored));
         if self.count == LOGGED_PER_MINUTE {
             message += "; another program keeps changing it, so further repairs in this minute are not logged";

@@ -83,10 +83,12 @@ impl ServicePort {
         for choice in [&mut port.inside, &mut port.outside].into_iter().chain(&mut port.cluster_wide) {
             choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
         }
+
         // A list with no range in this family denies the entire family.
         if let Some(ranges) = &mut port.allowed {
             ranges.retain(|range| family.has(range.base()));
         }
+
         (!port.cluster_ips.is_empty()).then_some(port)
     }
 }
@@ -173,11 +175,13 @@ impl ServiceState {
         let known = self.ports.range(first..).map(|(key, _)| key);
         let known: Vec<_> =
             known.take_while(|key| key.namespace == namespace && key.service == service).cloned().collect();
+
         let retained: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
         for gone in known.iter().filter(|key| !retained.contains(key)) {
             self.ports.remove(gone);
             self.on_loopback.remove(gone);
         }
+
         for (key, port) in ports {
             self.insert(key, port);
         }
@@ -185,10 +189,11 @@ impl ServiceState {
 
     pub fn insert(&mut self, key: PortKey, port: ServicePort) {
         if self.ports.get(&key).is_none_or(|known| **known != port) {
-            match port.loopback_ips.is_empty() {
-                true => self.on_loopback.remove(&key),
-                false => self.on_loopback.insert(key.clone()),
-            };
+            if port.loopback_ips.is_empty() {
+                self.on_loopback.remove(&key);
+            } else {
+                self.on_loopback.insert(key.clone());
+            }
             self.ports.insert(key, Arc::new(port));
         }
     }
@@ -449,7 +454,8 @@ fn candidates(
         slice.ports.as_ref().map_or(0, Vec::len) * slice.endpoints.as_ref().map_or(0, Vec::len)
     };
     let total = slices.iter().map(entries).sum::<usize>().max(ENDPOINT_ENTRIES_MAX);
-    let mut found = BTreeMap::<_, Vec<_>>::new();
+
+    let mut by_port = BTreeMap::<_, Vec<_>>::new();
     for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
         let mut candidates: Vec<_> =
             slice.endpoints.iter().flatten().filter_map(|endpoint| candidate(endpoint, 0, here)).collect();
@@ -461,10 +467,11 @@ fn candidates(
             let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
             let at_port =
                 candidates.iter().map(|candidate| Candidate { at: Endpoint { port, ..candidate.at }, ..*candidate });
-            found.entry((name.to_owned(), protocol)).or_default().extend(at_port);
+            by_port.entry((name.to_owned(), protocol)).or_default().extend(at_port);
         }
     }
-    found
+
+    by_port
 }
 
 fn candidate(endpoint: &SliceEndpoint, port: u16, here: &LocalNode) -> Option<Candidate> {
@@ -472,6 +479,7 @@ fn candidate(endpoint: &SliceEndpoint, port: u16, here: &LocalNode) -> Option<Ca
     let ip = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
+
     Some(Candidate {
         at: Endpoint { ip, port },
         ready,
@@ -492,6 +500,7 @@ fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Endpoin
     let rank = |candidate: &Candidate| {
         if candidate.ready { (0, candidate.distance.max(preferred)) } else { (1, Distance::Cluster) }
     };
+
     let mut endpoints = BTreeSet::new();
     for family in [Family::Ipv4, Family::Ipv6] {
         let allowed = || {
@@ -500,6 +509,7 @@ fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Endpoin
         let best = allowed().map(rank).min();
         endpoints.extend(allowed().filter(|candidate| Some(rank(candidate)) == best).map(|candidate| candidate.at));
     }
+
     EndpointSet {
         has_remote_endpoints: endpoints.is_empty() && usable().next().is_some(),
         endpoints: endpoints.into_iter().collect(),

@@ -144,6 +144,7 @@ impl FamilyStack {
             rt.delete_route(&unreachable(self.ranges.pods))?;
         }
         self.routes(loopback, uplink).try_for_each(|route| rt.add_route(&route))?;
+
         let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
         self.inherited = nft.snapshot(&Table::new(self.family, TABLE))?;
         if self.inherited.is_none() {
@@ -232,12 +233,14 @@ impl FamilyStack {
         let mut ports: Vec<_> =
             host_ports.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
         ports.extend(desired.services.loopback_ports(family));
+
         if let Dataplane::Kernel { nft, .. } = &mut self.engine
             && self.loopback_ports.as_ref() != Some(&ports)
         {
             loopback::write(nft, inner_address(self.ranges.pods), &ports)?;
             self.loopback_ports = Some(ports);
         }
+
         Ok(())
     }
 
@@ -318,6 +321,7 @@ impl FamilyStack {
                 now.changes(self.programmed.insert(next))
             }
         };
+
         if has_changed_udp {
             self.delete_stale_flows(FlowFilter::Udp, previous.as_ref())?;
         }

@@ -99,8 +99,10 @@ pub fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
         cgroup_parent: options.cgroup.clone(),
         insecure_registries: options.registries.hosts.insecure.clone(),
     })?;
+
     let can_throttle = runtime.is_unified() || options.settings.container_defaults().memory_throttling.is_none();
     anyhow::ensure!(can_throttle, "--memory-throttling-factor requires cgroup v2; omit it on this host");
+
     runtime.images().trust(options.data_dir.join("registries"));
     options.registries.apply(runtime.images())?;
     runtime.images().reserve_default_space();

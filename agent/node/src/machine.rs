@@ -79,6 +79,7 @@ impl NodeState {
             .pressure
             .conditions()
             .map(|condition| (condition.kind, condition.holds, condition.reason, condition.message));
+
         let (reason, message) = match self {
             NodeState { is_shutting_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
             NodeState { is_network_up: true, .. } => {
@@ -86,6 +87,7 @@ impl NodeState {
             }
             _ => ("KubeletNotReady", "the agent is starting, or cannot reach any other node (see NetworkUnavailable)"),
         };
+
         let common = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
         let common =
             common.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
@@ -183,6 +185,7 @@ impl Machine {
         for (key, value) in &self.labels {
             labels[key] = json!(value);
         }
+
         // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
         let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports});
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
@@ -257,6 +260,7 @@ pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     // Do not truncate: the data plane process interprets truncation as the start of a version 0.1 agent.
     let file = File::options().create(true).append(true).open(&path);
     let mut file = file.with_context(|| format!("opening {}", path.display()))?;
+
     // An agent that was just killed holds the lock until the kernel has freed its memory.
     for _ in 0..100 {
         match nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock) {
@@ -265,6 +269,7 @@ pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
         }
         std::thread::sleep(std::time::Duration::from_millis(30));
     }
+
     anyhow::bail!("another agent is running with the data directory {}", dir.display())
 }
 

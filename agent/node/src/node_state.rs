@@ -192,11 +192,13 @@ fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
 async fn update_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
     let Some(cluster_cidr) = link.changed_ranges(welcome) else { return Ok(false) };
     let cluster_ranges = Cidr::list(&cluster_cidr)?;
+
     if !Cidr::list(&welcome.pod_cidr)?.iter().all(|pod_range| {
         cluster_ranges.iter().any(|range| range.contains(pod_range.base()) && range.contains(pod_range.last()))
     }) {
         return Ok(false);
     }
+
     network.set_ranges(cluster_ranges).await?;
     tracing::info!("the cluster's pod CIDRs are now {cluster_cidr}");
     welcome.cluster_cidr = cluster_cidr;

@@ -121,10 +121,10 @@ fn translate(pod: &Pod, desired: &DesiredState) -> bool {
         node: "n",
         volumes: &desired.volumes,
     };
-    let (places, container) = (resolve_all(pod, at).unwrap(), &pod.spec.as_ref().unwrap().containers[0]);
+    let (volumes, container) = (resolve_all(pod, at).unwrap(), &pod.spec.as_ref().unwrap().containers[0]);
     drop((Footprint::of(pod), mount_points::by_volume(pod), etc_files::hostname(pod, "n")));
     drop(ProbeCheck::from_probe(container.readiness_probe.as_ref().unwrap(), container));
-    drop(render(&Sources { pod, desired, situation: &situation, node, tokens: &tokens }, &places));
+    drop(render(&Sources { pod, desired, situation: &situation, node, tokens: &tokens }, &volumes));
     let Ok(env) = environment(pod, container, desired, &situation, node) else { return false };
     let config = skiff_runtime::ImageConfig::default();
     let image = EnsuredImage { id: String::new(), image_ref: String::new(), config, present: true, size_bytes: 0 };
@@ -135,7 +135,7 @@ fn translate(pod: &Pod, desired: &DesiredState) -> bool {
         attempt: 0,
         image: &image,
         env: &env,
-        places: &places,
+        volumes: &volumes,
         paths: &paths,
         node,
         seccomp_default: false,

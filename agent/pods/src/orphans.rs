@@ -48,10 +48,15 @@ pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
     for dir in dirs {
         exposed::remove(&ctx.deps.mounts.dir, dir);
     }
-    let remove = |dir: &Path| match dir.starts_with(&ctx.config.log_dir) {
-        true => ctx.config.var_log.remove(dir, |dir| skiff_tree::remove_dir_all(dir)),
-        false => skiff_tree::remove_dir_all(dir),
+
+    let remove = |dir: &Path| {
+        if dir.starts_with(&ctx.config.log_dir) {
+            ctx.config.var_log.remove(dir, |dir| skiff_tree::remove_dir_all(dir))
+        } else {
+            skiff_tree::remove_dir_all(dir)
+        }
     };
+
     let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return };
     let mounts = String::from_utf8_lossy(&mounts);
     for dir in dirs {

@@ -356,9 +356,10 @@ impl VolumeManager {
 
     /// Unpublishes and unstages a volume. The caller must hold its lock.
     async fn release(&self, record: &MountRecord) -> Result<(), VolumeError> {
-        let clear = |path: &str| match is_mounted(&self.dir.to_host_path(path))? {
-            true => Err(VolumeError::StillMounted { path: path.into() }),
-            false => {
+        let clear = |path: &str| {
+            if is_mounted(&self.dir.to_host_path(path))? {
+                Err(VolumeError::StillMounted { path: path.into() })
+            } else {
                 self.dir.clear(path);
                 Ok(())
             }

@@ -39,6 +39,7 @@ fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
             _ => data = format!("{data},{option}"),
         }
     }
+
     (flags, versions.into_iter().map(|version| format!("vers={version},{data}")).collect())
 }
 

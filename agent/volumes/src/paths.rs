@@ -28,6 +28,7 @@ impl KubeletDir {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _guard = ONE_AT_A_TIME.lock();
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
+
         let share = || -> io::Result<()> {
             let dir = self.0.canonicalize()?;
             let no_value = None::<&str>;

@@ -78,6 +78,7 @@ impl MountRecords {
         if self.by_target.lock().get(&record.target) == Some(record) {
             return Ok(());
         }
+
         let dir = self.dir.clone();
         let copy = record.clone();
         let write = move || -> io::Result<()> {
@@ -89,6 +90,7 @@ impl MountRecords {
             File::open(&dir)?.sync_all()
         };
         run_blocking(move || write().map_err(VolumeError::WriteRecord)).await?;
+
         self.by_target.lock().insert(record.target.clone(), record.clone());
         Ok(())
     }

@@ -263,12 +263,14 @@ fn sockets(dir: &Path) -> Vec<Socket> {
     let within =
         |name: &str| std::fs::read_dir(dir.join(name)).into_iter().flatten().flatten().map(|entry| entry.path());
     let direct = within("plugins").map(|path| (path.join("csi.sock"), false));
+
     let socket = |(path, is_registrar): (PathBuf, bool)| {
-        let found = std::fs::symlink_metadata(&path).ok().filter(|found| found.file_type().is_socket())?;
-        Some(Socket { path, created: (found.mtime(), found.mtime_nsec()), is_registrar })
+        let metadata = std::fs::symlink_metadata(&path).ok().filter(|metadata| metadata.file_type().is_socket())?;
+        Some(Socket { path, created: (metadata.mtime(), metadata.mtime_nsec()), is_registrar })
     };
     let mut sockets: Vec<_> =
         direct.chain(within("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
+
     // Oldest first, so that a flood of new sockets displaces no existing driver.
     sockets.sort_by_key(|socket| socket.created);
     sockets.truncate(SOCKETS_MAX);

@@ -74,6 +74,7 @@ fn path_type(source: &str) -> &'static str {
     let name = source.trim_start_matches("/dev/").trim_end_matches('/');
     let is_usb_bus = name.starts_with("bus/usb") && name.matches('/').count() < 3;
     let is_nvme_disk = name.strip_prefix("nvme").is_some_and(|rest| rest.contains('n'));
+
     if FOLDERS.contains(&name) || is_usb_bus {
         "Directory"
     } else if is_nvme_disk

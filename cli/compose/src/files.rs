@@ -205,9 +205,10 @@ pub fn bind(context: &Context<'_>, draft: &mut Draft, source: &Path, target: &st
 /// A valid key of a ConfigMap or Secret for a path.
 fn key(path: &str) -> String {
     let is_valid = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
-    match path.chars().all(is_valid) && !path.starts_with("..") && path.len() < 200 {
-        true => path.to_owned(),
-        false => for_path("", path),
+    if path.chars().all(is_valid) && !path.starts_with("..") && path.len() < 200 {
+        path.to_owned()
+    } else {
+        for_path("", path)
     }
 }
 
@@ -236,9 +237,10 @@ impl Mount {
         }
 
         let name = &self.name;
-        let (kind, volume) = match self.is_secret {
-            true => ("Secret", json!({"name": name, "secret": {"secretName": name, "items": items}})),
-            false => ("ConfigMap", json!({"name": name, "configMap": {"name": name, "items": items}})),
+        let (kind, volume) = if self.is_secret {
+            ("Secret", json!({"name": name, "secret": {"secretName": name, "items": items}}))
+        } else {
+            ("ConfigMap", json!({"name": name, "configMap": {"name": name, "items": items}}))
         };
         let object = context.object(kind, name, Some(&draft.service.name), content);
         if self.is_available && !draft.service.objects.contains(&object) {

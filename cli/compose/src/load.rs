@@ -73,6 +73,7 @@ impl Project {
             .filter_map(|name| self.document["services"][name]["volumes"].as_array())
             .flatten()
             .collect();
+
         let volumes = self.document["volumes"].as_object().into_iter().flatten();
         let volumes = volumes.filter(|(key, _)| mounts.iter().any(|mount| mount["source"] == key.as_str()));
         let named_volumes = volumes
@@ -248,6 +249,7 @@ fn read(file: &Path, dir: &Path, variables: &Variables) -> anyhow::Result<(Value
         }
         anyhow::Ok(())
     };
+
     prepare().with_context(|| file.display().to_string()).map_err(|error| blame_false_space(file, error))?;
     Ok((document, tags))
 }

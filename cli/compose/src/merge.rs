@@ -82,6 +82,7 @@ fn build(build: &mut Value, dir: &Path) -> anyhow::Result<()> {
     long_form(build, "context")?;
     let is_url = |text: &str| text.contains("://") || text.starts_with("git@");
     make_absolute(dir, build.get_mut("context").filter(|context| !context.as_str().is_some_and(is_url)));
+
     for (key, value) in build.as_object_mut().into_iter().flatten() {
         match key.as_str() {
             "args" | "labels" => to_mapping(value)?,

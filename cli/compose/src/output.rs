@@ -265,10 +265,12 @@ impl<'p> Context<'p> {
             "NetworkPolicy" | "Ingress" => "networking.k8s.io/v1",
             _ => "v1",
         };
+
         let project = &self.project.name;
         let labels = service.map_or_else(|| json!({PROJECT_LABEL: project}), |service| selector(project, service));
         let metadata = json!({"name": name, "namespace": self.settings.namespace, "labels": labels});
         let mut object = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
+
         for (key, value) in content.as_object().into_iter().flatten() {
             object[key] = value.clone();
         }

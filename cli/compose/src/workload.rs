@@ -199,6 +199,7 @@ fn annotations(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
     if let Some(count) = context.result.record.recreations.get(&draft.service.name) {
         draft.annotate_container(RECREATIONS, &count.to_string());
     }
+
     // Programs read their files and variables when they start, so a change needs new pods.
     let is_content = |object: &&Value| object["kind"] == "ConfigMap" || object["kind"] == "Secret";
     let content: String = draft.service.objects.iter().filter(is_content).map(Value::to_string).collect();

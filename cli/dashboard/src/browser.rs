@@ -16,11 +16,13 @@ pub fn open(url: &str) -> std::io::Result<()> {
     if ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| is_set(name).is_none()) {
         return Err(std::io::Error::other("this session has no display"));
     }
+
     let mut command = tokio::process::Command::new(is_set("BROWSER").unwrap_or("xdg-open".into()));
     if let Some(user) = sudo_user() {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", user.dir);
         command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
     }
+
     // In its own process group, the browser survives Ctrl-C.
     command.arg(url).process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().map(drop)

@@ -75,6 +75,7 @@ fn check_origin(request: &Request) -> Result<(), Failure> {
     if !["127.0.0.1", "localhost"].contains(&name) || port.parse::<u16>().is_err() {
         return Err(Failure::new(403, "the dashboard is served only as 127.0.0.1 or localhost"));
     }
+
     // Browsers omit Origin only from a plain GET or HEAD.
     let is_allowed = match header(request.headers(), "origin") {
         Some(origin) => origin.strip_prefix("http://") == Some(host),

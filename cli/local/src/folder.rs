@@ -116,6 +116,7 @@ impl Folder {
                 Folder { dir: dir.to_owned(), manifest: Manifest { keep_folder, ..Manifest::default() } }
             }
         };
+
         folder.save()?;
         data_format::mark(dir)?;
         Ok(folder)
@@ -231,12 +232,14 @@ fn infer_manifest(dir: &Path) -> Option<Manifest> {
     if !plan::is_cluster_name(&spec.instance) {
         return None;
     }
+
     let count = |kind: char| (1..).take_while(|number| has_run(dir, &format!("{kind}{number}"))).count();
     let kubeconfig = fs::read_to_string(dir.join("kubeconfig")).unwrap_or_default();
     let port = kubeconfig.split_once("https://127.0.0.1:").and_then(|(_, rest)| {
         let digits = rest.split(|character: char| !character.is_ascii_digit()).next()?;
         digits.parse().ok()
     });
+
     Some(Manifest { servers: count('s'), agents: count('a'), port: port.unwrap_or(0), ..Manifest::default() })
 }
 

@@ -259,6 +259,7 @@ impl Host {
             .context("list processes")?
             .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+
         for pid in pids {
             if fs::read_link(format!("/proc/{pid}/ns/pid")).ok().as_ref() != Some(&pid_namespace) {
                 continue;
@@ -269,6 +270,7 @@ impl Host {
                 return Ok(pid);
             }
         }
+
         bail!("process {inner} of the instance {} no longer exists", self.record.instance)
     }
 
@@ -287,6 +289,7 @@ impl Host {
 
     fn wait_for_exit(&mut self) -> Result<()> {
         self.lifeline = None;
+
         let pid = Pid::from_raw(self.record.pid);
         let start = Instant::now();
         while self.is_running(pid) {
@@ -300,6 +303,7 @@ impl Host {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
+
         self.child = false;
         Ok(())
     }

@@ -128,9 +128,11 @@ async fn bind_listeners(spec: &SupervisorSpec) -> Result<Listeners> {
         }
         _ => {}
     }
+
     let control = UnixListener::bind(&spec.socket).with_context(|| format!("listen on {}", spec.socket.display()))?;
     std::fs::set_permissions(&spec.socket, std::fs::Permissions::from_mode(0o600))
         .context("restrict the socket's permissions")?;
+
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, spec.port)).await;
     let api =
         api.with_context(|| format!("listen on 127.0.0.1:{}: choose another port, or 0 for any free one", spec.port))?;
@@ -304,6 +306,7 @@ impl Supervisor {
         // Pods and Ingresses are served even while their agent is down.
         let agents = self.switch.ports().iter().filter(|(name, port)| !plan::is_server(name) && port.cut.is_none());
         self.publisher.nodes.send_replace(agents.map(|(_, port)| port.address).collect());
+
         let nodes = self.switch.ports().iter();
         let live =
             nodes.filter(|(name, port)| plan::is_server(name) && port.cut.is_none() && self.children.is_running(name));

@@ -124,12 +124,14 @@ impl Switch {
     pub fn cut(&mut self, name: &str, direction: Direction) -> Result<()> {
         self.heal(name)?;
         let port = self.ports.get_mut(name).ok_or_else(|| unknown(name))?;
+
         let mut batch = Batch::new(Family::Netdev, CUTS);
         batch.add_table();
         for (number, chain) in hooks(name, direction) {
             let hook = Hook { kind: Kind::Filter, number, priority: 0, device: Some(name.to_owned()), drop: true };
             batch.add_chain(&Chain { name: chain, hook: Some(hook) });
         }
+
         self.nft.commit(&format!("partition {name}"), batch)?;
         port.cut = Some(direction);
         Ok(())

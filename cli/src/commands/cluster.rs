@@ -373,6 +373,7 @@ fn write_kubeconfig(host: &Host, dir: &Path) -> anyhow::Result<()> {
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
+
     let mut file = std::fs::OpenOptions::new()
         .write(true)
         .create(true)

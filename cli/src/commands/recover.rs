@@ -75,12 +75,14 @@ fn confirm(args: &RecoverArgs, others: &[String]) -> anyhow::Result<()> {
 async fn recover_stopped(args: &RecoverArgs, data_dir: &Path) -> anyhow::Result<()> {
     skiff_runtime::data_format::check(&data_dir.join("server"))?;
     let plan = skiff_store::recover(&data_dir.join("server/store"), None, false)?;
+
     let addresses = plan.lost.iter().map(|member| member.client_addr.clone());
     match Api::from_kubeconfig(&data_dir.join("server/admin.kubeconfig")) {
         Ok(api) => check_no_quorum(&api, addresses).await?,
         Err(error) => outln!("warning: The other servers cannot be queried: {error:#}"),
     }
     outln!("warning: The server is stopped, so the nodes cannot report whether the others still have a quorum.");
+
     confirm(args, &plan.lost.into_iter().map(|member| member.name).collect::<Vec<_>>())?;
     let recovery = restored::recover(data_dir)?;
     outln!("recovered; the old store is in {}. Start the server now", recovery.backup.display());

@@ -177,6 +177,7 @@ impl NodeArgs {
     /// The node flags among `matches`, as they were typed. Defaults and environment variables need no forwarding.
     fn typed(matches: &clap::ArgMatches) -> Vec<OsString> {
         let node = <Self as clap::Args>::augment_args(clap::Command::new("node"));
+
         let mut flags = Vec::new();
         for arg in node.get_arguments() {
             let id = arg.get_id().as_str();

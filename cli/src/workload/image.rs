@@ -12,12 +12,14 @@ pub fn write_archive(path: &Path, scratch: &Path) -> anyhow::Result<()> {
     let binary = skiff_daemon::process::binary().context("finding this binary")?;
     let store = ImageStore::open(scratch, &[])?;
     let config = ImageConfig { entrypoint: vec!["/skiff".into()], ..Default::default() };
+
     ImageBuilder::from_host_binaries(&[(&binary, "/skiff")])?
         // The C library needs this file for DNS lookups.
         .file("/etc/nsswitch.conf", "hosts: files dns\n", 0o644)
         .dir("/tmp", 0o1777)
         .config(config)
         .build(&store, NAME)?;
+
     let file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
     store.export(NAME, std::io::BufWriter::new(file))?;
     Ok(())

@@ -137,6 +137,7 @@ pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, Stri
         "i386" => "386",
         other => other,
     };
+
     let found = ARCHITECTURES.into_iter().chain([native]).find(|known| *known == wanted);
     found.ok_or_else(|| {
         format!("the platform must be one of linux/{}; {platform} is not supported", ARCHITECTURES.join(", linux/"))

@@ -95,10 +95,12 @@ impl Builder {
     pub fn prune(&self) -> Result<()> {
         let kept: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
         self.images().collect_except(&kept)?;
+
         for context in find_unused(&self.digest_cache_dir())? {
             // Losing it only causes the context to be hashed again.
             let _ = fs::remove_file(context);
         }
+
         for caches in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
             for cache in find_unused(&caches.path())? {
                 let lock = File::open(&cache).map_err(Error::io("open", &cache))?;

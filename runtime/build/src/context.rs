@@ -136,6 +136,7 @@ fn read(context: &File, dir: &Path, path: &Path) -> io::Result<Vec<u8>> {
         }
         None => File::open(path)?,
     };
+
     let mut bytes = Vec::new();
     file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)

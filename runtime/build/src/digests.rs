@@ -78,6 +78,7 @@ impl DigestCache {
     pub fn save(&self) -> Result<()> {
         let used = self.used();
         let Some(file) = self.file.as_ref().filter(|_| *used != self.known) else { return Ok(()) };
+
         let mut bytes = Vec::with_capacity(used.len() * ENTRY_BYTES);
         for (version, digest) in used.iter() {
             for number in version.iter() {
@@ -85,6 +86,7 @@ impl DigestCache {
             }
             bytes.extend_from_slice(digest);
         }
+
         let beside = file.with_extension(std::process::id().to_string());
         fs::write(&beside, bytes).and_then(|()| fs::rename(&beside, file)).map_err(Error::io("write", file))
     }

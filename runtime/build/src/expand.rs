@@ -103,6 +103,7 @@ impl<'a> Expander<'a> {
             self.depth -= 1;
             return self.charge(value?);
         }
+
         let name = name(text);
         if name.is_empty() {
             return Ok("$".into());

@@ -79,6 +79,7 @@ async fn download(mut response: Response, path: &Path) -> std::result::Result<St
     let mut file = File::create(path).map_err(|error| error.to_string())?;
     let mut hasher = Hasher(Sha256::new());
     let mut bytes = 0u64;
+
     while let Some(piece) = response.chunk().await.map_err(|error| error_chain(&error))? {
         bytes += piece.len() as u64;
         if bytes > FILE_BYTES_MAX {
@@ -86,6 +87,7 @@ async fn download(mut response: Response, path: &Path) -> std::result::Result<St
         }
         file.write_all(&piece).and_then(|()| hasher.write_all(&piece)).map_err(|error| error.to_string())?;
     }
+
     let digits: String = hex::encode(hasher.0.finalize());
     Ok(format!("sha256:{digits}"))
 }

@@ -34,14 +34,15 @@ impl DockerIgnore {
         if text.len() > FILE_BYTES_MAX {
             return Err(Error::new(format!("{file} has {} bytes, more than {FILE_BYTES_MAX}", text.len())));
         }
+
         let mut ignore = DockerIgnore::default();
         for (number, row) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             if !row.starts_with('#') {
-                let place = || SourceLine { file: file.to_owned(), line: number + 1, text: row.to_owned() };
+                let source_line = || SourceLine { file: file.to_owned(), line: number + 1, text: row.to_owned() };
                 if row.contains(char::REPLACEMENT_CHARACTER) {
-                    return Err(Error::new("this pattern is not UTF-8; save the file as UTF-8").at(&place()));
+                    return Err(Error::new("this pattern is not UTF-8; save the file as UTF-8").at(&source_line()));
                 }
-                ignore.add(row).map_err(|message| Error::new(message).at(&place()))?;
+                ignore.add(row).map_err(|message| Error::new(message).at(&source_line()))?;
             }
         }
         Ok(ignore)
@@ -55,12 +56,14 @@ impl DockerIgnore {
         let row = row.trim();
         let (is_negated, pattern) = row.strip_prefix('!').map_or((false, row), |pattern| (true, pattern.trim()));
         let pattern = clean(pattern);
+
         if pattern.is_empty() {
             return if is_negated && row == "!" { Err("! is not followed by a pattern".into()) } else { Ok(()) };
         }
         if self.rules.len() == RULES_MAX {
             return Err(format!("there are more than {RULES_MAX} patterns; list directories instead of their files"));
         }
+
         self.rules.push(Rule { pattern: PathPattern::new(&pattern, true)?, is_negated });
         Ok(())
     }

@@ -79,15 +79,15 @@ impl LayerDiff<'_> {
                 continue;
             }
 
-            let place = self.upper.join(&path);
-            let metadata = fs::symlink_metadata(&place)?;
+            let host_path = self.upper.join(&path);
+            let metadata = fs::symlink_metadata(&host_path)?;
             let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
             self.entry(&mut tar, &path, &metadata, &mut names).map_err(with_path)?;
             if metadata.is_dir() {
-                match xattrs::is_opaque(&place)? {
+                match xattrs::is_opaque(&host_path)? {
                     true if (self.below)(&path) => empty(&mut tar, &path.join(".wh..wh..opq"))?,
                     // Clear the attribute, so that the directory matches the tar when stacked on other layers.
-                    true => xattrs::clear_opaque(&place)?,
+                    true => xattrs::clear_opaque(&host_path)?,
                     false => {}
                 }
                 pending.extend(self.children(&path)?);
@@ -131,8 +131,8 @@ impl LayerDiff<'_> {
             return Ok(());
         }
 
-        let place = self.upper.join(path);
-        let mut header = self.header(&place, metadata)?;
+        let host_path = self.upper.join(path);
+        let mut header = self.header(&host_path, metadata)?;
         if metadata.nlink() > 1 && !metadata.is_dir() {
             if let Some(first) = names.get(&metadata.ino()) {
                 header.set_entry_type(EntryType::Link);
@@ -141,7 +141,7 @@ impl LayerDiff<'_> {
             names.insert(metadata.ino(), path.to_owned());
         }
 
-        let attributes = xattrs::read(&place, false)?;
+        let attributes = xattrs::read(&host_path, false)?;
         if !attributes.is_empty() {
             let keyed: Vec<_> =
                 attributes.iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect();
@@ -150,11 +150,11 @@ impl LayerDiff<'_> {
 
         if kind.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
-            return tar.append_link(&mut header, path, fs::read_link(&place)?);
+            return tar.append_link(&mut header, path, fs::read_link(&host_path)?);
         }
         if kind.is_file() {
             header.set_size(metadata.len());
-            return tar.append_data(&mut header, path, File::open(&place)?);
+            return tar.append_data(&mut header, path, File::open(&host_path)?);
         }
 
         if kind.is_char_device() || kind.is_block_device() {
@@ -170,12 +170,13 @@ impl LayerDiff<'_> {
         tar.append_data(&mut header, path, io::empty())
     }
 
-    fn header(&self, place: &Path, metadata: &Metadata) -> io::Result<Header> {
+    fn header(&self, host_path: &Path, metadata: &Metadata) -> io::Result<Header> {
         let seconds = metadata.mtime().clamp(0, self.newest.unwrap_or(i64::MAX));
         if (seconds, 0) != (metadata.mtime(), metadata.mtime_nsec()) {
             let time = TimeSpec::new(seconds, 0);
-            utimensat(nix::fcntl::AT_FDCWD, place, &time, &time, UtimensatFlags::NoFollowSymlink)?;
+            utimensat(nix::fcntl::AT_FDCWD, host_path, &time, &time, UtimensatFlags::NoFollowSymlink)?;
         }
+
         let mut header = Header::new_gnu();
         header.set_mode(metadata.mode() & 0o7777);
         header.set_uid(metadata.uid().into());

@@ -136,6 +136,7 @@ fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
         "g" | "gb" => 30,
         _ => 64,
     };
+
     let bytes = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1u64.checked_shl(shift)?));
     Ok(Mount::Tmpfs { target, size_bytes: bytes.ok_or_else(|| format!("size={size} is not a size such as 64m"))? })
 }
@@ -147,6 +148,7 @@ fn secret(options: &mut Options<'_>, target: Option<String>) -> Result<Mount, St
     if id.is_empty() || id.contains('/') {
         return Err(format!("{id:?} cannot be the name of a secret"));
     }
+
     let target = target.or_else(|| env.is_none().then(|| format!("/run/secrets/{id}")));
     Ok(Mount::Secret {
         target,

@@ -108,11 +108,13 @@ pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
         Cut::Front { longest } => (longest, false),
         Cut::Back { longest } => (longest, true),
     };
+
     let mut parts = shell(pattern, longest);
     if back {
         // Reversing turns the shortest suffix into the first match.
         parts.reverse();
     }
+
     let expression = compile(&format!("^(?:{})", parts.concat()), pattern)?;
     let text = if back { reversed(value) } else { value.to_owned() };
     let rest = expression.find(&text).map_or(text.as_str(), |found| &text[found.end()..]);

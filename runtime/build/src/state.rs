@@ -254,6 +254,7 @@ impl StageState {
                 _ => {}
             }
         }
+
         format!("/{}", parts.join("/"))
     }
 

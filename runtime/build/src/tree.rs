@@ -91,10 +91,12 @@ impl SourceTree<'_> {
         let before = clean(Path::new(&text[..pivot]));
         let after = clean(Path::new(&text[pivot..]));
         let joined = before.join(&after);
+
         let paths = match joined.to_str().filter(|joined| is_pattern(joined)) {
             Some(pattern) => self.matches(pattern, filter.parents)?,
             None => vec![joined],
         };
+
         let sources = paths.iter().map(|path| self.source(path, &before, filter)).collect::<Result<Vec<_>>>()?;
         Ok(sources.into_iter().flatten().collect())
     }
@@ -130,8 +132,10 @@ impl SourceTree<'_> {
             io::ErrorKind::NotFound => absent(" to copy"),
             _ => Error::io("read", path)(error),
         })?;
-        let place = |fd: &OwnedFd| fs::read_link(fd_path(fd)).map_err(Error::io("read", path));
-        let real = place(&fd)?.strip_prefix(place(self.root)?).map_err(|_| absent(" any more"))?.to_owned();
+
+        let host_path = |fd: &OwnedFd| fs::read_link(fd_path(fd)).map_err(Error::io("read", path));
+        let real = host_path(&fd)?.strip_prefix(host_path(self.root)?).map_err(|_| absent(" any more"))?.to_owned();
+
         let is_directory = fs::metadata(fd_path(&fd)).is_ok_and(|metadata| metadata.is_dir());
         if self.ignore.ignores(&real) && !(is_directory && self.ignore.has_exceptions()) {
             return Err(absent(": .dockerignore leaves it out"));
@@ -224,10 +228,10 @@ impl SourceTree<'_> {
     pub fn open(&self, path: &Path) -> io::Result<File> {
         let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
         let file = File::from(open_in_root(self.root.as_raw_fd(), path, flags)?);
-        match file.metadata()?.is_file() {
-            true => Ok(file),
-            false => Err(io::Error::new(io::ErrorKind::InvalidData, "it is no longer a regular file")),
+        if !file.metadata()?.is_file() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no longer a regular file"));
         }
+        Ok(file)
     }
 
     fn digest(&self, digests: &DigestCache, path: &Path) -> Result<[u8; 32]> {

@@ -98,12 +98,14 @@ fn read_buffer(call: impl Fn(*mut u8, usize) -> isize) -> io::Result<Vec<u8>> {
         long = vec![0; BYTES_MAX];
         count = call(long.as_mut_ptr(), long.len());
     }
+
     let Ok(count) = usize::try_from(count) else {
         return match io::Error::last_os_error() {
             error if matches!(error.raw_os_error(), Some(libc::ENODATA | libc::ENOTSUP)) => Ok(Vec::new()),
             error => Err(error),
         };
     };
+
     let data = if long.is_empty() { &buffer[..] } else { &long[..] };
     Ok(data[..count].to_vec())
 }

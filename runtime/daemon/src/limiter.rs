@@ -57,6 +57,7 @@ impl Limiter {
             }
             return None;
         }
+
         counts.total += 1;
         counts.by_source.insert(source, from_source + 1);
         Some(Slot { counts: self.counts.clone(), source })

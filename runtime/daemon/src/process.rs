@@ -157,6 +157,7 @@ pub fn reap_inherited_children() -> std::io::Result<impl Future<Output = ()>> {
         std::fs::read_to_string(format!("/proc/self/task/{}/children", std::process::id())).unwrap_or_default();
     let mut children: Vec<_> = listed.split_whitespace().flat_map(str::parse).map(nix::unistd::Pid::from_raw).collect();
     let mut exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child())?;
+
     Ok(async move {
         loop {
             children.retain(|child| waitpid(*child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive));

@@ -66,10 +66,12 @@ pub fn process() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let process_stat = read("/proc/self/stat");
     let system = read("/proc/stat");
+
     // Field numbers are those of proc_pid_stat(5). The second field, the command, may contain spaces.
     let fields: Vec<_> = process_stat.rsplit_once(") ").unwrap_or_default().1.split(' ').collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
     let boot = system.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok()).unwrap_or_default();
+
     let version = format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION"));
     let build = labels(&[("git_version", &version), ("major", "1"), ("minor", "36")]);
     [

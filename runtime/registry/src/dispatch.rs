@@ -32,9 +32,12 @@ impl<N: NameStore> Registry<N> {
     ) -> Result<Response<Body>, RegistryError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let require = |allowed: bool, methods: &str| match allowed {
-            true => Ok(()),
-            false => Err(RegistryError::new(ErrorCode::Unsupported, format!("this path supports only {methods}"))),
+        let require = |allowed: bool, methods: &str| {
+            if allowed {
+                Ok(())
+            } else {
+                Err(RegistryError::new(ErrorCode::Unsupported, format!("this path supports only {methods}")))
+            }
         };
 
         match route {

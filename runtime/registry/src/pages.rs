@@ -27,9 +27,11 @@ pub fn page(mut names: Vec<String>, query: &str) -> Page {
     if let Some(last) = value(query, "last") {
         names.retain(|item| *item > last);
     }
+
     let Some(count) = value(query, "n").and_then(|text| text.parse::<usize>().ok()) else {
         return Page { items: names, next: None };
     };
+
     let has_more = names.len() > count;
     names.truncate(count);
     let next = names.last().filter(|_| has_more).map(|last| format!("n={count}&last={last}"));

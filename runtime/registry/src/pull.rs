@@ -89,6 +89,7 @@ impl<N: NameStore> Registry<N> {
         if !self.held.has(&repository.family, blob) {
             return Err(RegistryError::new(ErrorCode::BlobUnknown, format!("{} has no blob {blob}", repository.path)));
         }
+
         self.held.release(&repository.family, blob);
         let mut response = Response::new(body(""));
         *response.status_mut() = StatusCode::ACCEPTED;

@@ -56,18 +56,20 @@ fn check_offset(headers: &HeaderMap, here: u64) -> Result<(), RegistryError> {
     let invalid = |reason: &str| {
         RegistryError::new(ErrorCode::BlobUploadInvalid, format!("Content-Range: {value_text:?} {reason}"))
     };
+
     let (start, count) = parse_content_range(value_text).ok_or_else(|| invalid("is not of the form START-END"))?;
     let length = text(headers, CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
     if length.is_some_and(|length| length != count) {
         return Err(invalid("is not as long as the body"));
     }
-    match start == here {
-        true => Ok(()),
-        false => Err(RegistryError::new(
+
+    if start != here {
+        return Err(RegistryError::new(
             ErrorCode::OutOfOrder,
             format!("{here} bytes were received, but this chunk starts at {start}"),
-        )),
+        ));
     }
+    Ok(())
 }
 
 impl<N: NameStore> Registry<N> {

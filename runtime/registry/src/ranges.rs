@@ -12,6 +12,7 @@ pub fn parse_range(header: Option<&str>, length: u64) -> Result<Option<Range<u64
     let Some((first, last)) = header.and_then(|text| text.trim().strip_prefix("bytes=")?.split_once('-')) else {
         return Ok(None);
     };
+
     let first = first.trim();
     let last = last.trim();
     let number = |text: &str| text.parse::<u64>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));

@@ -80,10 +80,7 @@ impl Repository {
 
 impl Reference {
     fn read(text: &str) -> Result<Reference, RegistryError> {
-        match text.contains(':') {
-            true => digest(text).map(Reference::Digest),
-            false => Ok(Reference::Tag(text.to_owned())),
-        }
+        if text.contains(':') { digest(text).map(Reference::Digest) } else { Ok(Reference::Tag(text.to_owned())) }
     }
 }
 

@@ -74,12 +74,14 @@ impl Uploads {
             let text = format!("{UPLOADS_MAX} uploads are in progress; try again later");
             return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
         }
+
         let namespace_sessions = sessions.values().filter(|session| namespace(&session.family) == namespace(family));
         if namespace_sessions.count() >= NAMESPACE_UPLOADS_MAX {
             let text =
                 format!("{NAMESPACE_UPLOADS_MAX} uploads are in progress in this namespace; finish or cancel some");
             return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
         }
+
         let id = format!("{:032x}", rand::random::<u128>());
         let upload = Arc::new(tokio::sync::Mutex::new(Some(upload)));
         sessions.insert(id.clone(), Session { family: family.to_owned(), upload, touched: now });
@@ -93,6 +95,7 @@ impl Uploads {
             let session = sessions.get(id).filter(|session| session.family == family).ok_or_else(|| unknown(id))?;
             session.upload.clone()
         };
+
         // The previous request's connection may be dead without having timed out yet.
         let open = tokio::time::timeout(READ_TIMEOUT, upload.lock_owned()).await;
         let open = open.map_err(|_| {

@@ -51,15 +51,18 @@ pub fn release() -> Result<()> {
     if read_settings(unit).controllers.is_empty() {
         return Ok(());
     }
+
     let mut tree = Tree::new();
     for dir in subdirectories(unit).iter().filter(|dir| !dir.ends_with(CONTROL) && !dir.ends_with(LEAF)) {
         read_tree(dir, &mut tree);
     }
+
     let has_processes = tree.keys().any(|dir| read_keyed(&dir.join("cgroup.events"), "populated") == 1);
     tree.insert(unit.to_owned(), Settings { controllers: read_settings(unit).controllers, ..Settings::default() });
     if has_processes {
         save(unit, &tree)?;
     }
+
     tree.iter().rev().try_for_each(|(dir, settings)| switch(dir, '-', &settings.controllers))
 }
 
@@ -71,6 +74,7 @@ pub fn restore() -> Result<bool> {
     let Some(unit) = own_unified()? else { return Ok(false) };
     let file = saved_file(&unit);
     let Some(tree) = load(&file) else { return Ok(false) };
+
     Cgroup { unified: true, dirs: vec![(String::new(), unit)] }.vacate()?;
     for (dir, settings) in &tree {
         // systemd removes the empty cgroups of a stopped unit, such as that of a pod between two starts of its
@@ -79,6 +83,7 @@ pub fn restore() -> Result<bool> {
         settings.limits.iter().try_for_each(|(name, value)| write(&dir.join(name), value))?;
         switch(dir, '+', &settings.controllers)?;
     }
+
     fs::remove_file(&file).context(on("remove", &file))?;
     Ok(true)
 }
@@ -96,6 +101,7 @@ fn save(unit: &Path, tree: &Tree) -> Result<()> {
     // After an interrupted step the kernel holds only part of the settings, and the earlier file holds all.
     let earlier = load(&file).unwrap_or_default();
     let merged: BTreeMap<_, _> = tree.iter().chain(&earlier).collect();
+
     let unfinished = file.with_extension("tmp");
     let store = || -> io::Result<()> {
         fs::create_dir_all(SAVED_DIR)?;

@@ -130,6 +130,7 @@ impl CgroupMount {
         if kind != "cgroup" && kind != "cgroup2" {
             return None;
         }
+
         Some(CgroupMount {
             unified: kind == "cgroup2",
             root: (*left.get(3)?).into(),

@@ -231,6 +231,7 @@ impl Cgroup {
         if self.unified && self.dirs.iter().all(|(_, dir)| write(&dir.join("cgroup.kill"), "1").is_ok()) {
             return;
         }
+
         let freezer = self.find("freezer").filter(|_| !self.unified);
         if let Some(dir) = freezer {
             let _ = write(&dir.join("freezer.state"), "FROZEN");
@@ -239,6 +240,7 @@ impl Cgroup {
             // SAFETY: kill takes no pointers. The numbers come from the group, which only holds our processes.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
+
         // The container may have frozen a nested cgroup, whose processes would never exit.
         for dir in freezer.into_iter().flat_map(|dir| subtree(dir)) {
             let _ = write(&dir.join("freezer.state"), "THAWED");
@@ -265,9 +267,10 @@ impl Cgroup {
     pub fn freeze(&self, frozen: bool) -> Result<()> {
         let dir = self.find("freezer").ok_or(io::Error::from(io::ErrorKind::NotFound));
         let dir = dir.context(|| "find the cgroup freezer".into())?;
-        match self.unified {
-            true => write(&dir.join("cgroup.freeze"), if frozen { "1" } else { "0" }),
-            false => write(&dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" }),
+        if self.unified {
+            write(&dir.join("cgroup.freeze"), if frozen { "1" } else { "0" })
+        } else {
+            write(&dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" })
         }
     }
 
@@ -286,6 +289,7 @@ impl Cgroup {
         if self.find("freezer").is_none() {
             return Err(io::Error::from(io::ErrorKind::NotFound)).context(|| "find the cgroup freezer".into());
         }
+
         let mut result = Ok(());
         for child in self.children() {
             if let Some(dir) = child.find("freezer")
@@ -349,9 +353,10 @@ impl Cgroup {
 
     /// Cumulative CPU time in microseconds; 0 if unavailable.
     pub fn cpu_usage_us(&self) -> u64 {
-        match self.unified {
-            true => self.find("").map_or(0, |dir| read_keyed(&dir.join("cpu.stat"), "usage_usec")),
-            false => self.find("cpuacct").map_or(0, |dir| read_number(&dir.join("cpuacct.usage")) / 1000),
+        if self.unified {
+            self.find("").map_or(0, |dir| read_keyed(&dir.join("cpu.stat"), "usage_usec"))
+        } else {
+            self.find("cpuacct").map_or(0, |dir| read_number(&dir.join("cpuacct.usage")) / 1000)
         }
     }
 
@@ -435,7 +440,7 @@ impl Cgroup {
 
 /// A cgroup's directory and all directories below it.
 fn subtree(top: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut dirs = Vec::new();
     let mut pending = vec![top.to_owned()];
     while let Some(dir) = pending.pop() {
         // A directory without subdirectories has two links, which saves listing it.
@@ -444,9 +449,9 @@ fn subtree(top: &Path) -> Vec<PathBuf> {
             let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
             pending.extend(children.map(|entry| entry.path()));
         }
-        found.push(dir);
+        dirs.push(dir);
     }
-    found
+    dirs
 }
 
 /// The path of a process's v2 cgroup below that of its container, given its `/proc/PID/cgroup`. That file and the mount

@@ -26,6 +26,7 @@ impl Connection {
             UnixStream::from_std(stream)
         });
         let stream = stream.map_err(gone)?;
+
         let frame = wire::encode(request).map_err(|error| Error::Protocol(format!("encode the request: {error}")))?;
         let mut sent = 0;
         while sent < frame.len() {
@@ -33,6 +34,7 @@ impl Connection {
             let step = stream.async_io(Interest::WRITABLE, || wire::send(stream.as_raw_fd(), &frame[sent..], fds));
             sent += step.await.map_err(gone)?;
         }
+
         Ok(Connection { pod: pod.to_owned(), stream, decoder: Decoder::default() })
     }
 

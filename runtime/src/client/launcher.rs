@@ -103,6 +103,7 @@ impl Spawner {
     fn start(state_dir: &Path, pod_dir: &Path, config: &HelperConfig) -> io::Result<Spawner> {
         let (socket, child_end) = UnixStream::pair()?;
         socket.set_write_timeout(Some(READY_TIMEOUT))?;
+
         let process = Command::new(program::path(state_dir)?)
             .arg0(SPAWNER)
             .arg(serde_json::to_string(&config.helper_cgroup)?)

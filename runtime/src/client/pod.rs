@@ -504,6 +504,7 @@ async fn watch_helper(pod: std::sync::Weak<Shared>) {
     let Some(shared) = pod.upgrade() else { return };
     let connection = Connection::request(&shared.config.spec.id, &shared.dir, &Request::Watch, &[]).await;
     drop(shared);
+
     if let Ok(mut connection) = connection {
         while let Ok((reply, _)) = connection.reply().await {
             let Some(shared) = pod.upgrade() else { return };
@@ -513,6 +514,7 @@ async fn watch_helper(pod: std::sync::Weak<Shared>) {
             }
         }
     }
+
     let Some(shared) = pod.upgrade() else { return };
     shared.state.send_modify(|state| state.gone = true);
     // Reaps a helper that exited unexpectedly.

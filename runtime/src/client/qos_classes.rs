@@ -22,6 +22,7 @@ impl QosClasses {
         if pod.class.is_empty() {
             return Ok(root.clone());
         }
+
         let group = root.child(&pod.class);
         let mut classes = self.0.lock();
         let is_new = !classes.contains_key(&pod.class);
@@ -29,12 +30,14 @@ impl QosClasses {
             group.create()?;
             group.enable_controllers()?;
         }
+
         let pods = classes.entry(pod.class.clone()).or_default();
         let before = if shares > SHARES_MIN { pods.insert(pod.id.clone(), shares) } else { pods.remove(&pod.id) };
         if is_new || shares > SHARES_MIN || before.is_some() {
             let cpu_shares = pods.values().sum::<u64>().clamp(SHARES_MIN, SHARES_MAX);
             group.limit(&Resources { cpu_shares, ..Resources::default() })?;
         }
+
         Ok(group)
     }
 }

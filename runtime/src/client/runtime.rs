@@ -210,15 +210,18 @@ impl Runtime {
     /// Creates the handle for a stored pod, first killing what is left of a dead one.
     async fn revive(&self, StoredPod { dir, config, containers }: StoredPod) -> RecoveredPod {
         let is_alive = crate::wire::connect(&dir).is_ok();
+
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
         let _ = config.cgroup.freeze(false);
         // Earlier versions set it on the pod.
         if let Err(error) = config.cgroup.set_oom_group(false) {
             tracing::warn!(pod = %config.spec.name, "an OOM kill may stop all of the pod's containers: {error}");
         }
+
         if !is_alive {
             kill_pod(&dir, &config);
         }
+
         let pod = Pod::new(self.inner.clone(), dir, config, None, is_alive);
         pod.adopt(&containers);
         if is_alive {
@@ -272,6 +275,7 @@ fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.context(on("list", dir))?,
     };
+
     let mut dirs: Vec<PathBuf> = entries
         .flatten()
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))

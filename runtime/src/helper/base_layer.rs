@@ -27,6 +27,7 @@ pub fn open(layers: &Path, mounts: &[Mount]) -> io::Result<File> {
         mounts.iter().find(is_target).is_some_and(|mount| mount.sub_path.is_empty() && is_kind(&mount.source))
     });
     let layer = layers.join(is_used.map(|is_used| if is_used { "1" } else { "0" }).concat());
+
     // This directory is created last. Containers that start together all complete the layer before they mount it.
     if !layer.join(KERNEL_DIRS[2]).exists() {
         for ((path, _), _) in OPTIONAL.iter().zip(is_used).filter(|(_, is_used)| *is_used) {
@@ -38,6 +39,7 @@ pub fn open(layers: &Path, mounts: &[Mount]) -> io::Result<File> {
         }
         KERNEL_DIRS.iter().try_for_each(|dir| fs::create_dir_all(layer.join(dir)))?;
     }
+
     File::open(layer)
 }
 

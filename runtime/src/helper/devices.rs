@@ -63,6 +63,7 @@ pub fn confine(cgroup: &Cgroup, devices: &[Device]) -> io::Result<bool> {
     let open =
         DEFAULT_DEVICES.map(|(major, minor)| Ok(Rule { is_block: false, major, minor, read: true, write: true }));
     let rules = open.into_iter().chain(devices.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
+
     let Some(dir) = cgroup.find("devices") else { return Ok(false) };
     let Err(error) = (if cgroup.unified { attach(dir, &rules) } else { write_v1_rules(dir, &rules) }) else {
         return Ok(true);
@@ -76,6 +77,7 @@ pub fn confine(cgroup: &Cgroup, devices: &[Device]) -> io::Result<bool> {
 fn write_v1_rules(dir: &Path, rules: &[Rule]) -> io::Result<()> {
     let mut allow = fs::OpenOptions::new().write(true).open(dir.join("devices.allow"))?;
     fs::write(dir.join("devices.deny"), "a")?;
+
     let open: Vec<String> = rules.iter().map(Rule::line).collect();
     for rule in open.iter().map(String::as_str).chain(["c *:* m", "b *:* m"]) {
         match allow.write_all(rule.as_bytes()) {

@@ -102,6 +102,7 @@ fn without_host_access(request: &StartRequest) -> Result<StartRequest, String> {
     let mut request = request.clone();
     let security = &mut request.spec.security;
     security.unmasked_proc |= std::mem::take(&mut security.privileged);
+
     for mount in &mut request.spec.mounts {
         if mount.bidirectional {
             return Err(format!(
@@ -111,6 +112,7 @@ fn without_host_access(request: &StartRequest) -> Result<StartRequest, String> {
         }
         mount.devices = false;
     }
+
     Ok(request)
 }
 
@@ -119,6 +121,7 @@ pub fn enter_users(users: &UserNamespace, security: &Security, stdio: &Stdio) ->
     for end in stdio.iter().flatten() {
         chown_pipe(end.as_raw_fd(), users.root, users.root);
     }
+
     users.enter().map_err(|error| format!("enter the pod's user namespace: {error}"))?;
     let user = identity::resolve_here(security)?;
     match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= user_namespace::IDS) {
@@ -252,10 +255,10 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
     let root = fs::File::open("/")?;
     let open = |flags| {
         let fd = sys::open_in_root(root.as_raw_fd(), Path::new("/dev/ptmx"), flags)?;
-        match sys::is_char_device(&fd, 5, 2)? {
-            true => Ok(fd),
-            false => Err(io::Error::other("/dev/ptmx is not the terminal multiplexer")),
+        if !sys::is_char_device(&fd, 5, 2)? {
+            return Err(io::Error::other("/dev/ptmx is not the terminal multiplexer"));
         }
+        Ok(fd)
     };
 
     let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
@@ -280,11 +283,13 @@ fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd
         sys::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size) } as libc::c_long)
             .map_err(|error| format!("set the size of a terminal: {error}"))?;
     }
+
     // SAFETY: as above, on the slave; the process leads a session without a terminal.
     sys::check(unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) } as libc::c_long)
         .map_err(|error| format!("set the controlling terminal: {error}"))?;
     // SAFETY: plain fchown; failing leaves root as the owner.
     unsafe { libc::fchown(slave.as_raw_fd(), user.uid, 5) };
+
     (0..3).try_for_each(|target| dup_onto(slave.as_raw_fd(), target))?;
     wire::send(channel.as_raw_fd(), b"T", &[master.as_raw_fd()])
         .map(drop)

@@ -67,9 +67,10 @@ impl Lease {
         // This stops the watchdog, so that it cannot freeze the containers after a later renewal.
         let should_freeze =
             matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
-        match should_freeze && self.pod.freeze_children(true).is_ok() {
-            true => self.freezes += 1,
-            false => self.kill(),
+        if should_freeze && self.pod.freeze_children(true).is_ok() {
+            self.freezes += 1;
+        } else {
+            self.kill();
         }
     }
 
@@ -82,9 +83,10 @@ impl Lease {
     pub fn renew(&mut self, mut new_ms: u64, new_freeze: bool) -> io::Result<()> {
         if let Phase::Armed { deadline_ms, freeze, watchdog } = &mut self.phase {
             new_ms = new_ms.max(*deadline_ms);
-            match watchdog.renew(new_ms, new_freeze) {
-                true => (*deadline_ms, *freeze) = (new_ms, new_freeze),
-                false => self.expire(),
+            if watchdog.renew(new_ms, new_freeze) {
+                (*deadline_ms, *freeze) = (new_ms, new_freeze);
+            } else {
+                self.expire();
             }
         }
 

@@ -85,9 +85,11 @@ impl Log {
             name.push(format!(".{number}"));
             PathBuf::from(name)
         };
+
         for number in (1..self.spec.max_files.max(2) - 1).rev() {
             let _ = fs::rename(numbered(number), numbered(number + 1));
         }
+
         fs::rename(&self.spec.path, numbered(1))?;
         self.file = OpenOptions::new().create(true).append(true).open(&self.spec.path)?;
         self.bytes = 0;

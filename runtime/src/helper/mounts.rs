@@ -227,15 +227,18 @@ fn cgroups(root: &Root, cgroup: &Cgroup, writable: bool) -> Result<(), String> {
         let flags = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
         root.bind(dir, target, EntryKind::Dir, flags | libc::MOUNT_ATTR_NODEV)
     };
+
     if cgroup.unified {
         return cgroup.dirs.iter().try_for_each(|(_, dir)| bind(dir, "/sys/fs/cgroup"));
     }
+
     let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("tmpfs", "/sys/fs/cgroup", restricted, "mode=755")?;
     cgroup.dirs.iter().try_for_each(|(controller, dir)| bind(dir, &format!("/sys/fs/cgroup/{controller}")))?;
     if writable {
         return Ok(());
     }
+
     // This tmpfs must not be writable: it has no size limit, and would bypass a read-only root file system.
     let cgroup_root = root.target("/sys/fs/cgroup", EntryKind::Dir)?;
     sys::mount_setattr(&cgroup_root, libc::MOUNT_ATTR_RDONLY, 0, false)

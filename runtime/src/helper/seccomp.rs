@@ -66,6 +66,7 @@ pub fn apply(capabilities: &CapsHashSet) -> Result<(), String> {
     if !capabilities.contains(&Capability::CAP_SYS_ADMIN) {
         denials.extend([("clone", Denial::AnyBitOf(NAMESPACES as u32)), ("clone3", Denial::Always(libc::ENOSYS))]);
     }
+
     let filter = SeccompProfile::denying(&denials)?;
     let installed = match filter.install() {
         // Set only when required, because no_new_privs breaks sudo and ping in every image.

@@ -83,9 +83,10 @@ impl Server {
         let signals = SignalFd::with_flags(&set, flags).context(|| "open a signal descriptor".into())?;
 
         let lease = Lease::new(config.cgroup.clone()).context(|| "open a timer".into())?;
-        let pause = match config.spec.share_process_namespace && !config.spec.host_pid {
-            true => Some(pause(dir).context(|| "start the pod's first process".into())?),
-            false => None,
+        let pause = if config.spec.share_process_namespace && !config.spec.host_pid {
+            Some(pause(dir).context(|| "start the pod's first process".into())?)
+        } else {
+            None
         };
 
         let listener = wire::listen(dir).context(on("listen in", dir))?;
@@ -270,7 +271,7 @@ impl Server {
 
         if closed {
             for exec in self.execs.values().filter(|exec| exec.connection == id) {
-                exec.kill(self.containers.iter().find(|have| have.state.id == exec.container));
+                exec.kill(self.containers.iter().find(|container| container.state.id == exec.container));
             }
         }
         if is_abandoned && self.stopping.is_none() {
@@ -314,12 +315,14 @@ impl Server {
     fn exec(&mut self, id: u64, spec: &ExecSpec, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
         self.may_run()?;
         self.running(&spec.container)?;
+
         let stdio = match (spec.tty, <[OwnedFd; 3]>::try_from(fds)) {
             (true, _) => None,
             (false, Ok(ends)) => Some(ends),
             (false, Err(_)) => return Err("exec without a terminal takes three descriptors".into()),
         };
-        let container = self.containers.iter().find(|have| have.state.id == spec.container);
+
+        let container = self.containers.iter().find(|container| container.state.id == spec.container);
         if let Some(container) = container {
             let exec = Exec::start(spec, container, &self.config.spec, self.sandbox.users.as_ref(), stdio, id)
                 .map_err(|error| format!("exec: {error}"))?;
@@ -342,6 +345,7 @@ impl Server {
             // With cgroup v1, a frozen process dies only when it is thawed too.
             container.request.cgroup.kill();
         }
+
         let pids = if all_processes { container.request.cgroup.pids() } else { vec![container.state.pid] };
         for pid in pids {
             // SAFETY: kill takes no pointers; the processes are this pod's.
@@ -365,7 +369,7 @@ impl Server {
     }
 
     fn remove(&mut self, id: &str) -> std::result::Result<Reply, String> {
-        if let Some(at) = self.containers.iter().position(|have| have.state.id == id) {
+        if let Some(at) = self.containers.iter().position(|container| container.state.id == id) {
             if self.containers[at].state.phase != Phase::Exited {
                 return Err(format!("container {id} is still running; kill it first"));
             }
@@ -392,9 +396,10 @@ impl Server {
         if self.stopping.is_some() {
             return Err("the pod is being stopped".into());
         }
-        if self.containers.iter().any(|have| have.state.id == request.spec.id) {
+        if self.containers.iter().any(|container| container.state.id == request.spec.id) {
             return Err(format!("container {} already exists", request.spec.id));
         }
+
         let init_of = self.pid_namespace(&request.spec.processes_of)?;
         let mut container = Container::start(request, &self.config.spec, &self.dir, init_of, &self.sandbox)
             .map_err(|error| format!("start the container's process: {error}"))?;
@@ -403,6 +408,7 @@ impl Server {
             // No output has been read yet, so the client receives all of it. Input is reserved for `Attach`.
             container.attach_output(ends).map_err(|error| format!("attach: {error}"))?;
         }
+
         self.containers.push(container);
         Ok(())
     }
@@ -416,7 +422,10 @@ impl Server {
     }
 
     fn find(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
-        self.containers.iter_mut().find(|have| have.state.id == id).ok_or_else(|| format!("there is no container {id}"))
+        self.containers
+            .iter_mut()
+            .find(|container| container.state.id == id)
+            .ok_or_else(|| format!("there is no container {id}"))
     }
 
     fn running(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
@@ -519,8 +528,10 @@ impl Server {
                 }
                 continue;
             }
-            if let Some(index) =
-                self.containers.iter().position(|have| have.state.pid == pid && have.state.phase != Phase::Exited)
+            if let Some(index) = self
+                .containers
+                .iter()
+                .position(|container| container.state.pid == pid && container.state.phase != Phase::Exited)
             {
                 self.drain_channel(index);
                 self.handle_exit(index, code, signal);
@@ -537,6 +548,7 @@ impl Server {
         for _ in 0..4 {
             self.setup(index);
         }
+
         let container = &mut self.containers[index];
         container.channel = None;
         if let Some(waiter) = container.waiter.take() {
@@ -555,8 +567,10 @@ impl Server {
         if is_joined || self.config.spec.host_pid || self.config.spec.share_process_namespace {
             container.request.cgroup.kill();
         }
+
         container.drain_outputs();
         container.close();
+
         container.state.phase = Phase::Exited;
         container.state.exit_code = code;
         container.state.signal = signal;

@@ -82,6 +82,7 @@ impl UserNamespace {
 /// Runs `work` with host privileges, but so that new files belong to the pod's root if it has a user namespace.
 pub fn as_root_of<T>(users: Option<&UserNamespace>, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     let Some(users) = users else { return work() };
+
     let switch = |id: u32| {
         setfsuid(Uid::from_raw(id));
         setfsgid(Gid::from_raw(id));
@@ -90,6 +91,7 @@ pub fn as_root_of<T>(users: Option<&UserNamespace>, work: impl FnOnce() -> Resul
             caps::read(None, CapSet::Permitted).and_then(|permitted| caps::set(None, CapSet::Effective, &permitted));
         raised.map_err(|error| format!("keep capabilities: {error}"))
     };
+
     switch(users.root)?;
     let done = work();
     switch(0).and(done)
@@ -103,11 +105,13 @@ fn adopt(pid: i32, root: u32, mut channel: UnixStream) -> io::Result<File> {
     for map in ["uid_map", "gid_map"] {
         fs::write(format!("/proc/{pid}/{map}"), format!("0 {root} {IDS}"))?;
     }
+
     channel.write_all(&[0])?;
     let response = io::read_to_string(&channel)?;
     if response != READY {
         return Err(io::Error::other(response));
     }
+
     let open = |name: &str| File::open(format!("/proc/{pid}/ns/{name}"));
     for name in ["net", "ipc", "uts"] {
         setns(open(name)?, CloneFlags::empty())?;
@@ -129,9 +133,11 @@ fn become_root() -> io::Result<()> {
 /// pod id, so it is short and rarely reuses a range that was just released.
 fn reserve_range(ranges: &Path, pod: &str) -> io::Result<(u32, File)> {
     let file = File::options().append(true).create(true).mode(0o600).open(ranges)?;
+
     let mut hasher = DefaultHasher::new();
     pod.hash(&mut hasher);
     let first = hasher.finish() as u32 % RANGES;
+
     for range in (first..RANGES).chain(0..first) {
         let byte = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: range.into(), l_len: 1, l_pid: 0 };
         match fcntl(&file, FcntlArg::F_OFD_SETLK(&byte)) {

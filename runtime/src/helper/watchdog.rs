@@ -88,13 +88,16 @@ fn watch(shared: &Shared, pod: &Cgroup) -> ! {
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     let _ = nix::sys::prctl::set_name(c"skiff-warden");
     close_all();
+
     let expired = |deadline_ms| (deadline_ms <= sys::boottime_ms()).then_some(EXPIRED);
     while let Err(deadline_ms) = shared.deadline_ms.fetch_update(SeqCst, SeqCst, expired) {
         sleep_until(deadline_ms);
     }
+
     if !shared.freeze.load(SeqCst) || pod.freeze_children(true).is_err() {
         pod.kill_children();
     }
+
     loop {
         nix::unistd::pause();
     }

@@ -70,9 +70,11 @@ impl ImageStore {
             }
             return self.read_layout(&index);
         }
+
         if let Some(images) = parts.document::<Vec<SavedImage>>("manifest.json")? {
             return images.iter().map(|image| self.import_docker_image(&parts, image)).collect();
         }
+
         Err(format_error(
             "it has neither index.json nor manifest.json; write it with `docker save` or as an OCI archive",
         ))
@@ -103,6 +105,7 @@ impl ImageStore {
                 .find_map(|name| ImageName::parse(name).ok().filter(|_| name.contains(['/', ':'])));
             images.push((digest, name.into_iter().collect()));
         }
+
         if images.is_empty() {
             return Err(format_error("its index refers to no image in the archive"));
         }
@@ -112,6 +115,7 @@ impl ImageStore {
     fn import_docker_image(&self, parts: &Parts, image: &SavedImage) -> Result<NamedManifest> {
         let (config, config_bytes) = self.store_part(parts, image.config.as_ref(), None)?;
         let blob: ConfigBlob = self.document(&config)?;
+
         let mut layers = Vec::new();
         for (index, name) in image.layers.iter().enumerate() {
             let (digest, size) = self.store_part(parts, name.as_ref(), None)?;
@@ -119,12 +123,14 @@ impl ImageStore {
             let media_type = if is_uncompressed { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
             layers.push(Descriptor { media_type, digest: digest.to_string(), size, ..Descriptor::default() });
         }
+
         let config = Descriptor {
             media_type: CONFIG_TYPE.into(),
             digest: config.to_string(),
             size: config_bytes,
             ..Descriptor::default()
         };
+
         let names = image.repo_tags.iter().flatten().map(|name| ImageName::parse(name)).collect::<Result<Vec<_>>>()?;
         Ok((self.put_manifest(config, layers)?, names))
     }

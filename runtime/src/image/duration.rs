@@ -13,6 +13,7 @@ pub fn read(text: &str) -> Option<Duration> {
         "0" => "",
         text => text,
     };
+
     let mut seconds = 0.0;
     while !rest.is_empty() {
         let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
@@ -22,6 +23,7 @@ pub fn read(text: &str) -> Option<Duration> {
         seconds += number * UNITS.iter().find(|(name, _)| *name == &after[..unit])?.1;
         rest = &after[unit..];
     }
+
     // Capped at about a century.
     (0.0..=3.2e9).contains(&seconds).then(|| Duration::from_nanos((seconds * 1e9).round() as u64))
 }

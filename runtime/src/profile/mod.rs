@@ -166,6 +166,7 @@ impl SeccompProfile {
 /// microseconds on each instruction at every start, so the calls share one verdict, and consecutive ones a range test.
 fn allow_except(mut numbers: Vec<u32>) -> Vec<Instruction> {
     numbers.sort_unstable();
+
     // Built backwards, so that each test knows its distance to the last instruction.
     let mut reversed = vec![failure(libc::EPERM), verdict(libc::SECCOMP_RET_ALLOW)];
     for run in numbers.chunk_by(|number, next| number + 1 == *next).rev() {
@@ -175,6 +176,7 @@ fn allow_except(mut numbers: Vec<u32>) -> Vec<Instruction> {
             _ => reversed.push(jump(BPF_JEQ, run[0], to_denial, 0)),
         }
     }
+
     reversed.reverse();
     reversed
 }

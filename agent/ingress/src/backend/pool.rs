@@ -200,6 +200,7 @@ impl PodEndpoint {
         let stream = timeout(limit, TcpStream::connect(self.at)).await;
         let stream = stream.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
+
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
         match timeout(BACKEND_HANDSHAKE_TIMEOUT, tls.value.connect(stream, protocol))
             .await

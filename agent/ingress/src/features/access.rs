@@ -95,12 +95,14 @@ impl<'r> Check<'r> {
             let message = "the passwords of this route are unavailable; see the events of its Ingress";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         };
+
         let attempt = self.request.headers.get(AUTHORIZATION).and_then(|header| passwords.attempt(header.as_bytes()));
         if let Some((hash, password)) = attempt
             && self.state.verify(hash, password).await
         {
             return Ok(());
         }
+
         let challenge = format!("Basic realm=\"{}\"", basic.realm.replace('\\', "\\\\").replace('"', "\\\""));
         Err(unauthorized().with(WWW_AUTHENTICATE, HeaderValue::try_from(challenge).ok()))
     }
@@ -136,6 +138,7 @@ impl<'r> Check<'r> {
     /// Sends the request's headers to the authentication server. Its response body is never passed on.
     async fn query(&self, auth: &ExternalAuth, path: PathAndQuery) -> Result<response::Parts, String> {
         let server = self.server(auth, path).await?;
+
         let mut tried = Vec::new();
         let mut last = "auth-url leads to no usable address".to_owned();
         for _ in 0..ATTEMPTS_MAX {
@@ -149,6 +152,7 @@ impl<'r> Check<'r> {
             // The only address gets another attempt, since it may just have closed an idle connection.
             tried.extend(Some(pod.at).filter(|_| tried.len() + 1 < server.addresses.len()));
         }
+
         Err(last)
     }
 

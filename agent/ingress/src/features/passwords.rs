@@ -55,6 +55,7 @@ impl Passwords {
                 }
             }
         }
+
         Passwords { has_problem: has_problem || hashes.is_empty(), hashes }
     }
 
@@ -94,11 +95,13 @@ pub fn verify(hash: &str, password: &[u8]) -> bool {
         // Digests have one length, so the comparison does not reveal the password's.
         return is_equal(digest(&SHA256, cleartext.as_bytes()).as_ref(), digest(&SHA256, password).as_ref());
     }
+
     if let Some(encoded) = hash.strip_prefix("{SHA}").or_else(|| hash.strip_prefix("{SSHA}")) {
         let stored = BASE64_STANDARD.decode(encoded).unwrap_or_default();
         let Some((sum, salt)) = stored.split_at_checked(20) else { return false };
         return is_equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), sum);
     }
+
     match hash.split('$').collect::<Vec<_>>()[..] {
         ["", id @ ("apr1" | "1"), salt, sum] => is_equal(&md5_crypt(id, salt.as_bytes(), password), sum.as_bytes()),
         ["", "5" | "6", ..] => ShaCrypt::default().verify_password(password, hash).is_ok(),
@@ -114,11 +117,13 @@ fn md5_crypt(id: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
     let lengths =
         std::iter::successors(Some(password.len()), |length| Some(length / 2)).take_while(|length| *length > 0);
     first.extend(lengths.map(|length| if length % 2 == 1 { 0 } else { password[0] }));
+
     let sum = (0..1000).fold(Md5::digest(first), |sum, round| {
         let (head, tail) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
         let unless_multiple = |divisor: i32, part| if round % divisor == 0 { &[][..] } else { part };
         Md5::digest([head, unless_multiple(3, salt), unless_multiple(7, password), tail].concat())
     });
+
     let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
     let encode = |group: &[usize]| {
         let bits = group.iter().fold(0, |bits, at| (bits << 8) | usize::from(sum[*at]));

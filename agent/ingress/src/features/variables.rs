@@ -97,6 +97,7 @@ impl Variables<'_> {
         } else if let Some(query) = self.target.path.query() {
             new = format!("{new}{}{query}", if new.contains('?') { '&' } else { '?' });
         }
+
         // With `/shop(.*)` and `/public/$1`, the request `/shop../x` would leave `/public`.
         let new = new.parse::<PathAndQuery>().ok().filter(|new| !has_dot_segments(new.path()));
         new.ok_or_else(|| bad_request("the path cannot be rewritten"))

@@ -59,6 +59,7 @@ impl ConnectionHandler {
         let _ = conn.stream.set_nodelay(true);
         let mut origin = ClientInfo::new(client, conn.stream.local_addr()?.ip(), self.entry);
         origin.is_proxied = forwarded::is_trusted(&self.proxy.headers.forwarded_from, client);
+
         match self.entry.transport {
             Transport::Opaque | Transport::Datagram => self.proxy_stream(conn, &origin, None).await,
             Transport::Plain => {
@@ -105,6 +106,7 @@ impl ConnectionHandler {
         if !site.serves_address(origin.local) {
             return Err(io::Error::other("its Gateway does not listen on this address"));
         }
+
         let verifier = site.clients.as_ref().map(|authorities| {
             let verifier = table.certificates.trust.verifier(authorities).cloned();
             verifier.ok_or_else(|| io::Error::other("its listener has no CA for client certificates"))

@@ -43,11 +43,13 @@ impl Quota {
         if held.as_ref().is_some_and(|held| held.namespace == namespace) {
             return true;
         }
+
         let mut counts = self.counts.lock();
         let free = (self.capacity + usize::from(held.is_some())).saturating_sub(counts.total);
         if counts.by_namespace.get(namespace).copied().unwrap_or(0) >= HELD_PER_FREE * free {
             return false;
         }
+
         counts.total += 1;
         *counts.by_namespace.entry(namespace.to_owned()).or_default() += 1;
         // Releasing the earlier charge takes the same lock.

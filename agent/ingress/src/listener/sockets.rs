@@ -93,6 +93,7 @@ fn bind(port: u16) -> io::Result<TcpListener> {
         }
         Err(_) => (TcpSocket::new_v4()?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
     };
+
     socket.set_reuseaddr(true)?;
     socket.bind(unspecified)?;
     socket.listen(1024)

@@ -49,6 +49,7 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
             (fd, IpAddr::from(Ipv4Addr::UNSPECIFIED))
         }
     };
+
     socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(unspecified, port)))?;
     Ok(fd)
 }

@@ -106,10 +106,12 @@ impl<'t> RouteDecision<'t> {
         if backend.endpoints.is_empty() {
             return Err(unavailable("the backend service has no ready pods"));
         }
+
         let tls = self
             .table
             .backend_connector(self.site, tls)
             .ok_or_else(|| unavailable("TLS to the service cannot be set up"))?;
+
         let is_http2 = is_grpc || self.changes.is_some_and(|changes| changes.behavior.backend_http2);
         let app_protocol = if is_http2 { BackendProtocol::Http2 } else { backend.protocol };
         let retries = self.changes.map(|changes| changes.behavior.retries).unwrap_or_default();
@@ -156,11 +158,10 @@ impl Proxy {
 
             let cors = decision.filters().rev().find_map(|filters| filters.cors.as_ref());
             let cors = cors.map(|cors| (cors, Box::new(CorsRequest::from_request(&request))));
-            let mut response = match cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight()) {
-                true => Response::new(ResponseBody::Local(None)),
-                false => {
-                    self.apply_rule(&decision, (origin, requested), request).await.unwrap_or_else(LocalReply::response)
-                }
+            let mut response = if cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight()) {
+                Response::new(ResponseBody::Local(None))
+            } else {
+                self.apply_rule(&decision, (origin, requested), request).await.unwrap_or_else(LocalReply::response)
             };
 
             // Errors need CORS headers too, or the page could not read their status.
@@ -439,6 +440,7 @@ fn no_rule(requested: &RequestTarget) -> LocalReply {
 fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget) -> Result<&'t Site, LocalReply> {
     let site = table.routes.site(origin.entry, &requested.host).filter(|site| site.serves_address(origin.local));
     let site = site.ok_or_else(|| no_rule(requested))?;
+
     // A client may reuse a connection for any name in the certificate, but a listener serves only connections whose
     // SNI selected it.
     let other_name = origin.server_name.as_ref().filter(|name| **name != requested.host);
@@ -449,6 +451,7 @@ fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget
     {
         return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "this host requires a separate connection"));
     }
+
     Ok(site)
 }
 

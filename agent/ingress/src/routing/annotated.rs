@@ -33,6 +33,7 @@ impl Annotated {
         if **behavior == Behavior::default() && canaries.is_empty() {
             return None;
         }
+
         let url = behavior.access.external.as_ref().map(|external| &external.url);
         let target = |url: &AuthUrl| {
             let (namespace, service) = url.service()?;
@@ -44,6 +45,7 @@ impl Annotated {
             let names = vec![AltName::Host(hostname.clone())];
             auth_target.as_ref().map_or(BackendTls { hostname, names, authorities: Authorities::System }, unverified)
         });
+
         Some(Box::new(Annotated { behavior: behavior.clone(), canaries, auth_target, auth_tls }))
     }
 

@@ -46,6 +46,7 @@ pub fn with_tls(ingress: &Ingress) -> BTreeMap<String, Option<&str>> {
             secrets.entry(host).or_insert(tls.secret_name.as_deref());
         }
     }
+
     let with_secret = |host: String| {
         let secret = single_label_keys(&host).iter().find_map(|name| secrets.get(*name).copied())?;
         Some((host, secret))

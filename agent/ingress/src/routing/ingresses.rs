@@ -57,6 +57,7 @@ fn restore_full_spec(ingress: &Ingress) -> Cow<'_, Ingress> {
     let Some(full) = full.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {
         return Cow::Borrowed(ingress);
     };
+
     let mut ingress = ingress.clone();
     if let Some(spec) = &mut ingress.spec {
         spec.default_backend = full.default_backend;
@@ -147,9 +148,11 @@ impl<'i> Source<'i> {
         for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
             paths.entry(hosts::of_rule(rule)).or_default().extend(rule.http.iter().flat_map(|http| &http.paths));
         }
+
         let meta = &ingress.metadata;
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let settings = Settings::of(namespace, meta.annotations.as_ref());
+
         Source {
             ingress,
             namespace,

@@ -58,10 +58,12 @@ impl Routes {
                 }
             }
         }
+
         routes.sort_by_key(|route| route.since);
         for route in routes {
             merged.attach(route);
         }
+
         let matches_headers = merged.sites().flat_map(Site::rules).any(RouteRule::matches_headers);
         Routes { matches_headers, ..merged }
     }

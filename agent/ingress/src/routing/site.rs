@@ -119,6 +119,7 @@ impl RouteRule {
         if self.namespace() == other.namespace() {
             return self.when.path.len() > other.when.path.len();
         }
+
         let rank = |rule: &RouteRule| {
             let literal = normalize(&rule.path);
             (path.starts_with(&literal).then_some(literal.len()), !rule.is_guest)
@@ -128,12 +129,11 @@ impl RouteRule {
 
     /// Whether this restricted rule, which begins with `literal`, takes a request from another rule that matches it.
     fn overrides(&self, literal: &str, other: &RouteRule) -> bool {
-        let wins_tie = match self.is_denied {
-            true => !self.is_guest || self.namespace() == other.namespace(),
-            false => {
-                let is_duplicate = other.pattern.is_none() && other.when.is_exact == self.when.is_exact;
-                is_duplicate && !other.is_guarded() && self.namespace() == other.namespace()
-            }
+        let wins_tie = if self.is_denied {
+            !self.is_guest || self.namespace() == other.namespace()
+        } else {
+            let is_duplicate = other.pattern.is_none() && other.when.is_exact == self.when.is_exact;
+            is_duplicate && !other.is_guarded() && self.namespace() == other.namespace()
         };
         literal.len() + usize::from(wins_tie) > normalize(&other.path).len()
     }
@@ -214,6 +214,7 @@ fn has_pattern<B>(
     let path = request.uri().path();
     let call = || path.strip_prefix('/')?.split_once('/');
     let mut is_match = |input: &[u8]| budget.is_match(pattern, input);
+
     match subject {
         Subject::Path => is_match(path.as_bytes()),
         Subject::Service => call().map_or(Ok(false), |(service, _)| is_match(service.as_bytes())),

@@ -44,12 +44,14 @@ impl Connector {
         let roots = Some(roots).filter(|_| tls.authorities != Authorities::Any);
         let check =
             BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
+
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(check));
         let mut config = match client_cert {
             Some(client_cert) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_cert))),
             None => builder.with_no_client_auth(),
         };
+
         // Sessions are cached by server name, but the pods behind a name do not share them.
         config.resumption = Resumption::disabled();
         Some(Connector { hostname: ServerName::try_from(tls.hostname.clone()).ok()?, config })
@@ -99,10 +101,10 @@ impl ServerCertVerifier for BackendVerifier {
             |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
         let fits =
             |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(presented, name);
-        match self.names.iter().any(fits) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::NotValidForName.into()),
+        if !self.names.iter().any(fits) {
+            return Err(CertificateError::NotValidForName.into());
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

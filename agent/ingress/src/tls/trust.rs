@@ -144,6 +144,7 @@ impl Trust {
         else {
             return false;
         };
+
         let is_verified = client_cert.verified_by.load(Ordering::Relaxed) == verifier.id
             || verifier.value.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
         if is_verified {

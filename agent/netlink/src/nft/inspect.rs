@@ -158,13 +158,14 @@ impl Nft {
         for (kind, name) in (1..).zip(table.map(|table| table.name.as_str()).into_iter().chain(within)) {
             message.text(kind, name);
         }
-        let mut found = Vec::new();
+
+        let mut payloads = Vec::new();
         self.socket.dump("list the nftables ruleset", message, |_, payload| {
             if table.is_none() || Table::named_in(payload).as_ref() == table {
-                found.push(payload.to_vec());
+                payloads.push(payload.to_vec());
             }
         })?;
-        Ok(found)
+        Ok(payloads)
     }
 }
 

@@ -48,6 +48,7 @@ impl ConfList {
                 dir.display()
             )
         })?;
+
         let read = || ConfList::of(skiff_json::from_slice(&std::fs::read(&file)?)?);
         read().with_context(|| format!("read {}", file.display()))
     }
@@ -56,8 +57,10 @@ impl ConfList {
         if value.get("plugins").is_none() {
             value = json!({"cniVersion": value["cniVersion"], "name": value["name"], "plugins": [value]});
         }
+
         let list: ConfList =
             skiff_json::from_value(value).context("it needs a cniVersion, a name, and plugins with a type")?;
+
         ensure!(list.cni_version.as_str() >= "0.3", "cniVersion {} is too old: 0.3.0 at least", list.cni_version);
         ensure!(!list.plugins.is_empty(), "it lists no plugins");
         ensure!(
@@ -77,6 +80,7 @@ impl ConfList {
         for (field, text) in [("cniVersion", &self.cni_version), ("name", &self.name), ("type", &plugin.program)] {
             input[field] = text.as_str().into();
         }
+
         let taken: Map =
             offered.clone().into_iter().filter(|(capability, _)| plugin.has_capability(capability)).collect();
         if !taken.is_empty() {
@@ -85,6 +89,7 @@ impl ConfList {
         if let Some(previous) = previous {
             input["prevResult"] = previous.clone();
         }
+
         input
     }
 }
@@ -92,12 +97,14 @@ impl ConfList {
 /// The runtime configuration by capability. `ranges` are this node's pod CIDRs.
 pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map {
     let port = |port: &HostPort| {
-        let at = port.host_ip.map(|ip| ip.to_string()).unwrap_or_default();
-        json!({"hostPort": port.host_port, "containerPort": port.container_port, "protocol": port.protocol.as_str(), "hostIP": at})
+        let host_ip = port.host_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        json!({"hostPort": port.host_port, "containerPort": port.container_port, "protocol": port.protocol.as_str(), "hostIP": host_ip})
     };
+
     let mut merged = Map::new();
     merged.insert("ipRanges".into(), ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect());
     merged.insert("portMappings".into(), options.host_ports.iter().map(port).collect());
+
     for (direction, bits) in [("ingress", options.ingress_bandwidth), ("egress", options.egress_bandwidth)] {
         let Some(bits) = bits else { continue };
         let bandwidth = merged.entry("bandwidth").or_insert(Value::Null);
@@ -105,6 +112,7 @@ pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map {
         // As on built-in links, the burst is 10 ms of traffic and at least one maximum-size packet.
         bandwidth[format!("{direction}Burst")] = (bits / 100).clamp(8 << 16, 1 << 31).into();
     }
+
     merged
 }
 

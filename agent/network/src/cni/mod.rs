@@ -135,10 +135,12 @@ impl CniPlugins {
             !record.offered.contains_key("bandwidth") || record.list.has_capability("bandwidth"),
             "the pod has a bandwidth limit, but no CNI plugin has that capability: add the bandwidth plugin to the list"
         );
+
         netns::inside_file(namespace, || {
             let mut rt = Rt::open()?;
             rt.link("lo")?.map_or(Ok(()), |loopback| rt.set_up(loopback.index))
         })??;
+
         self.save(&record).await?;
         for plugin in &record.list.plugins {
             let result = self.call("ADD", plugin, &record, Some(namespace)).await?;
@@ -152,6 +154,7 @@ impl CniPlugins {
     async fn delete(&self, uid: &str, namespace: Option<&File>) -> Result<()> {
         self.network.detach(uid).await?;
         let Some(record) = self.load(uid) else { return Ok(()) };
+
         for plugin in record.list.plugins.iter().rev() {
             match self.call("DEL", plugin, &record, namespace).await {
                 // If ADD never succeeded, DEL is likely to fail too and must not block pod deletion.
@@ -161,6 +164,7 @@ impl CniPlugins {
                 }
             }
         }
+
         std::fs::remove_file(self.file(uid)).context("remove the record of a pod's link")
     }
 

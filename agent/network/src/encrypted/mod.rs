@@ -37,14 +37,16 @@ impl WireguardOverlay {
         let Some(mut kernel) = Wireguard::open(DEVICE)? else {
             return Ok(WireguardOverlay::Userspace(Userspace::start((config.node_ips[0], UDP_PORT).into())?));
         };
+
         // The device is missing, or is a TUN device from before the kernel module was loaded.
         if kernel.listen(UDP_PORT).is_err() {
             rt.link(DEVICE)?.map_or(Ok(()), |link| rt.delete_link(link.index))?;
             rt.add_link("wireguard", DEVICE)?;
             kernel.listen(UDP_PORT)?;
         }
-        let found = kernel.peers()?.into_iter().map(|key| (key, None)).collect();
-        Ok(WireguardOverlay::Kernel(kernel, found))
+
+        let peers = kernel.peers()?.into_iter().map(|key| (key, None)).collect();
+        Ok(WireguardOverlay::Kernel(kernel, peers))
     }
 
     pub fn set_key(&mut self, private: Key) -> Result<()> {

@@ -84,6 +84,7 @@ fn place(nft: &mut Nft, chain: &FilterChain, rules: &[Rule], before: Option<u64>
         batch.insert_rule(name, before, &[condition, vec![Expr::Verdict(Verdict::Accept)]].concat(), COMMENT);
         nft.commit("add an accept rule", batch)
     };
+
     let bits = MARK.to_ne_bytes();
     let native = vec![Expr::Load(Load::Mark, REG_1), Expr::only(REG_1, &bits), Expr::Equal(REG_1, bits.to_vec())];
     // Older versions of iptables-nft cannot read a native mark match. A kernel without xtables modules has no such

@@ -150,6 +150,7 @@ pub fn joined(ports: Vec<Ports>) -> Vec<Ports> {
             }
         }
     }
+
     numbers.into_iter().map(|(protocol, intervals)| Ports::Numbers(protocol, merged(intervals))).chain(named).collect()
 }
 

@@ -44,6 +44,7 @@ pub fn without(range: Interval, except: Vec<Interval>) -> Vec<Interval> {
         }
         next = last.checked_add(1).map(|after| after.max(from));
     }
+
     left.extend(next.filter(|from| *from <= range.1).map(|from| (from, range.1)));
     left
 }

@@ -32,6 +32,7 @@ impl Program {
     pub fn new<'a>(policies: &Policies, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Program {
         let nothing = Arc::new(AllowList::default());
         let closed = Isolation { ingress: Some(nothing.clone()), egress: Some(nothing) };
+
         let mut program = Program::default();
         for (uid, ip) in pods {
             let Isolation { ingress, egress } = policies.pod(uid).unwrap_or(&closed);
@@ -45,6 +46,7 @@ impl Program {
                 program.isolate((FROM_PODS, device_key(uid)), Direction::Out, allowed, policies);
             }
         }
+
         program
     }
 
@@ -135,6 +137,7 @@ fn change_elements(batch: &mut Batch, from: &Program, to: &Program) {
         batch.delete_elements(map, &gone);
         batch.add_elements(map, &only_in(to, from));
     }
+
     let gone: Vec<_> = from.selves.difference(&to.selves).cloned().collect();
     let fresh: Vec<_> = to.selves.difference(&from.selves).map(|key| (key.clone(), Data::None)).collect();
     batch.delete_elements(SELVES, &gone);

@@ -74,13 +74,11 @@ impl Policies {
                 }
             }
         }
-        match members.is_empty() {
-            true => {
-                self.groups.remove(name);
-            }
-            false => {
-                self.groups.insert(name.to_owned(), members);
-            }
+
+        if members.is_empty() {
+            self.groups.remove(name);
+        } else {
+            self.groups.insert(name.to_owned(), members);
         }
     }
 

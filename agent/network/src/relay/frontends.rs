@@ -69,12 +69,10 @@ impl Frontends {
     /// of other endpoints.
     pub fn choose(&self, frontend: Frontend, client: IpAddr, turn: usize) -> Option<Endpoint> {
         let (endpoints, is_sticky) = self.endpoints(frontend, client)?;
-        match is_sticky {
-            true => endpoints
-                .iter()
-                .max_by_key(|to| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, to)))
-                .copied(),
-            false => endpoints.get(turn.checked_rem(endpoints.len())?).copied(),
+        if is_sticky {
+            endpoints.iter().max_by_key(|to| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, to))).copied()
+        } else {
+            endpoints.get(turn.checked_rem(endpoints.len())?).copied()
         }
     }
 

@@ -148,6 +148,7 @@ impl Relay {
                 side.rt.delete_address(address)?;
             }
         }
+
         self.assigned = ips;
         Ok(())
     }
@@ -155,6 +156,7 @@ impl Relay {
     fn spawn_listener(&self, frontend: Frontend, chain: &ChainId) -> Result<JoinHandle<()>> {
         let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.own_side } else { &self.node };
         let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(frontend, kind))??);
+
         let forwarder = Forwarder {
             frontend,
             frontends: self.frontends.subscribe(),
@@ -163,6 +165,7 @@ impl Relay {
                 self.flow_permits.clone(),
             ],
         };
+
         Ok(match frontend.protocol {
             Protocol::Tcp => tokio::spawn(forwarder.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),
             Protocol::Udp => tokio::spawn(forwarder.udp(UdpSocket::from_std(bound(SockType::Datagram)?.into())?)),

@@ -35,9 +35,10 @@ pub fn duration(pod: &Pod, name: &str) -> anyhow::Result<Option<Duration>> {
 fn read(pod: &Pod, stage: &str) -> anyhow::Result<Option<Hook>> {
     let name = |field| format!("{stage}.hook.backup.velero.io/{field}");
     let Some(command) = annotation(pod, &name("command")) else { return Ok(None) };
-    let command = match command.starts_with('[') {
-        true => skiff_json::from_str(command).ok().context("its command is not a JSON list of strings")?,
-        false => vec![command.to_owned()],
+    let command = if command.starts_with('[') {
+        skiff_json::from_str(command).ok().context("its command is not a JSON list of strings")?
+    } else {
+        vec![command.to_owned()]
     };
 
     let first = pod.spec.as_ref().and_then(|spec| spec.containers.first()).map(|container| container.name.as_str());

@@ -93,6 +93,7 @@ async fn open(ip: IpAddr, sockets: &Sockets) -> io::Result<(UdpSocket, TcpListen
     if let Some((udp, tcp)) = claim(standard).or_else(|| claim(fallback)) {
         return Ok((udp.into(), tcp.into()));
     }
+
     let bind = |address| io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?));
     for _ in 0..ATTEMPTS {
         match bind(standard) {

@@ -241,11 +241,13 @@ impl Inner {
             reason: if status.is_ingress_ready { "Listening" } else { "PortTaken" },
             message: status.ingress_message.clone(),
         });
+
         // A new process reports before its ports are open. That must not remove this node's address from the Ingresses.
         let is_new = self.status.borrow().as_ref().is_none_or(|before| before.config != status.config);
         if condition.is_some() || !is_new {
             self.link.change_state(|state| state.ingress = condition);
         }
+
         self.status.send_replace(Some(status));
     }
 }

@@ -46,11 +46,13 @@ pub fn maybe_run() {
     if arguments.next().is_none_or(|name| name != protocol::PROGRAM) {
         return;
     }
+
     skiff_daemon::log::init();
     skiff_identity::install_crypto();
     let result = detach().and_then(|(config, agent)| {
         skiff_daemon::process::block_on(2, run(arguments.next().unwrap_or_default().into(), config, agent))
     });
+
     if let Err(error) = &result {
         tracing::error!("the data plane process failed: {error:#}");
     }
@@ -62,15 +64,18 @@ pub fn maybe_run() {
 fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)> {
     let text = std::env::var(protocol::CONFIG_VARIABLE).context("only an agent starts this process")?;
     let config: Config = skiff_json::from_str(&text).context("reading the configuration")?;
+
     nix::unistd::setsid().context("starting a session")?;
     nix::sys::prctl::set_name(c"skiff-dataplane")?;
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+
     // Best effort: a container or an unprivileged namespace may not allow it.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
     let _ = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = config.cgroup.enter() {
         tracing::warn!("the data plane process stays in the agent's cgroup, and may be stopped with it: {error}");
     }
+
     let agent = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     agent.set_nonblocking(true)?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
@@ -219,9 +224,11 @@ async fn serve_successor(mut successor: UnixStream, shared: Arc<Shared>) -> io::
         protocol::write_tag_with(&successor, protocol::SOCKET, socket.as_fd()).await?;
     }
     successor.write_u8(protocol::END).await?;
+
     if successor.read_u8().await? == protocol::DRAIN {
         shared.replaced.notify_one();
     }
+
     loop {
         shared.apply(protocol::read(&mut successor).await?).await;
     }

@@ -99,6 +99,7 @@ impl Update {
         let mut update = Update { is_snapshot: before.is_none(), ..Update::default() };
         let empty = Tables::default();
         let before = before.unwrap_or(&empty);
+
         update.add("services", (&before.desired.services, &now.desired.services));
         update.add("endpointslices", (&before.slices, &now.slices));
         update.add("ingresses", (&before.ingresses, &now.ingresses));

@@ -138,6 +138,7 @@ impl Services {
     pub fn drain(&mut self) -> impl Future<Output = ()> + use<> {
         self.checks = None;
         self.sockets.close_unclaimed();
+
         let dns = std::mem::replace(&mut self.dns, Err("cluster DNS is stopping".into()));
         let proxy = self.proxy.clone();
         let has_checks = !self.served.health.is_empty();

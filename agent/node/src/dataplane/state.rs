@@ -37,11 +37,13 @@ impl DataPlaneState {
         let before = self.tables.clone();
         self.tables.apply(&update.objects, 0, update.is_snapshot);
         self.zone.is_loading = false;
+
         let services = before.services_changed(&self.tables);
         for key in &services {
             // A Service that triggers a bug must not affect the others.
             let _ = supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key));
         }
+
         let _ = supervise::catch_panic("ingresses", &self.here.node, || {
             ingress::update_table(&mut self.ingress, &before, &self.tables, &services, &self.here.node);
         });

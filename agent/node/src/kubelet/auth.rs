@@ -96,11 +96,13 @@ impl Authorizer {
         if let Some(user) = certificate.filter(is_valid).and_then(certificate_user) {
             return Ok(user);
         }
+
         let unauthorized = || (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
         let header = request.headers.get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let bearer =
             header.and_then(|text| text.split_once(' ')).filter(|(kind, _)| kind.eq_ignore_ascii_case("bearer"));
         let token = bearer.map(|(_, token)| token.trim()).filter(|token| !token.is_empty()).ok_or_else(unauthorized)?;
+
         let status = self.review(TOKEN_REVIEWS, json!({"token": token}), "authenticated").await?;
         Ok(status.ok_or_else(unauthorized)?["user"].take())
     }

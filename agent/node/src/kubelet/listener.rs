@@ -148,6 +148,7 @@ impl Listener {
 async fn serve(tcp: TcpStream, tls: TlsAcceptor, authorizer: Arc<Authorizer>, routes: Router) -> anyhow::Result<()> {
     let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await??;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| Some(chain.first()?.to_vec()));
+
     let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
         let (head, _) = request.into_parts();
         match authorizer.check(&head, certificate.as_deref()).await {
@@ -156,6 +157,7 @@ async fn serve(tcp: TcpStream, tls: TlsAcceptor, authorizer: Arc<Authorizer>, ro
             Err((code, message)) => Ok((code, [(http::header::CONNECTION, "close")], message).into_response()),
         }
     });
+
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
     Ok(http.serve_connection(TokioIo::new(stream), service).await?)

@@ -93,6 +93,7 @@ pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], answe
     let containers = pods.iter().flat_map(|(_, pod)| &pod.containers);
     let running = containers.filter(|(_, container)| container.running.is_some()).count() as f64;
     let responses = (1..6).map(|class| (labels(&[("status", &format!("{class}xx"))]), answered[class] as f64));
+
     [
         family("kubelet_node_name", "The node's name, always 1", [(labels(&[("node", node)]), 1.0)]),
         single("kubelet_running_pods", "Pods that have a sandbox", sandboxes),

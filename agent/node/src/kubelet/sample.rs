@@ -91,8 +91,10 @@ impl NodeSample {
         // user, nice, system, (idle, iowait), irq, softirq, steal; guest time is already included in the first two.
         let busy: u64 =
             ticks.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, count)| count).sum();
+
         let boot: u64 = line("btime ").and_then(|text| text.trim().parse().ok()).unwrap_or_default();
         let memory = Memory::read(memory);
+
         NodeSample {
             boot_ms: boot * 1000,
             cpu_usage_us: busy * TICK_US,

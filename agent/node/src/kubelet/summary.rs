@@ -38,11 +38,13 @@ impl CpuRates {
         let mut baseline = self.0.lock();
         let (then_ms, earlier) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
         let span_ms = sample.at_ms.saturating_sub(*then_ms);
+
         let rate = |(name, count): (&String, &u64)| {
             let used_us = count.checked_sub(*earlier.get(name)?)?;
             Some((name.clone(), used_us.saturating_mul(1_000_000) / span_ms))
         };
         let rates = if SPAN_MS.contains(&span_ms) { now.iter().filter_map(rate).collect() } else { CpuCounters::new() };
+
         if span_ms >= BASELINE_MAX_AGE_MS {
             *baseline = Some((sample.at_ms, now));
         }
@@ -72,6 +74,7 @@ pub fn of(node: &str, sample: &UsageSample, rates: &CpuCounters) -> Value {
     let at = sample.at_ms;
     let usage = &sample.node;
     let [capacity, free, files, files_free] = usage.disk;
+
     json!({
         "node": {
             "nodeName": node,

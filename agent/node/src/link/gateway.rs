@@ -61,6 +61,7 @@ impl Gateway {
                 else => return Err(io::Error::other(format!("unreachable, also through {}", self.address))),
             },
         };
+
         if self.misses().remove(&server).is_some_and(|(count, _)| count >= MISSES_LOGGED) {
             tracing::info!("the server at {server} is reachable again");
         }

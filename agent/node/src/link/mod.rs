@@ -129,6 +129,7 @@ impl Link {
         let (calls, calls_out) = mpsc::channel(64);
         let tables = Tables::with_min_revision(policy_revision::read(&dir));
         let pin = ClusterPin::load(&dir).inspect_err(|error| tracing::warn!("cannot read the cluster's ID: {error}"));
+
         let inner = Inner {
             dir,
             trust: Trust::new(&enrolled.ca)?,
@@ -179,6 +180,7 @@ impl Link {
         {
             return Ok(welcome);
         }
+
         let mut response = self.inner.welcome.subscribe();
         let welcome = response.wait_for(Option::is_some).await?.clone().unwrap_or_default();
         self.save_welcome(&welcome)?;
@@ -366,9 +368,11 @@ impl Link {
         request.id = id;
         let (response, token) = oneshot::channel();
         self.inner.tokens.lock().insert(id, response);
+
         self.enqueue(Up::Token(request));
         let result = tokio::time::timeout(Duration::from_secs(10), token).await;
         self.inner.tokens.lock().remove(&id);
+
         match result {
             Ok(Ok(result)) => result,
             _ => Err("no server issued a token within 10 s".into()),

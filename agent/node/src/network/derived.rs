@@ -164,10 +164,12 @@ impl DerivedNetworkState {
         let decided = supervise::catch_panic("pod", &format!("{namespace}/{name}"), || {
             Some(policies.decide(&PodTraits::of(pod)?))
         });
+
         // If evaluation fails, the pod's traffic is denied.
         let (isolation, problem) = decided.ok().flatten().unzip();
         self.policies.set_pod(uid(pod), isolation);
         self.policy_warnings.remove(uid(pod));
+
         if let Some(message) = problem.flatten() {
             let reason = "NetworkPolicyTooLarge".into();
             let api_uid = pod.metadata.uid.clone().unwrap_or_default();

@@ -53,6 +53,7 @@ pub async fn load_key(agent: &Agent) -> anyhow::Result<()> {
     if options.network.overlay() != Overlay::Wireguard {
         return Ok(());
     }
+
     if network.uses_userspace_wireguard().await? {
         let message = "this kernel has no WireGuard, so the agent encrypts in userspace: this is slower, and cross-node pod traffic stops while the agent is down";
         tracing::warn!("{message}");
@@ -60,6 +61,7 @@ pub async fn load_key(agent: &Agent) -> anyhow::Result<()> {
     } else {
         tracing::info!("using the kernel's WireGuard to encrypt cross-node pod traffic");
     }
+
     if let Some(current) = NodeKeyPair::load(&link.dir().join(CURRENT)) {
         network.set_key(&current).await?;
     }

@@ -29,6 +29,7 @@ impl PodTraits {
     /// Returns `None` for a host-network pod, to which no policy applies.
     pub fn of(pod: &Pod) -> Option<PodTraits> {
         let spec = pod.spec.as_ref().filter(|spec| spec.host_network != Some(true))?;
+
         // Sidecar containers.
         let sidecars = spec
             .init_containers
@@ -40,6 +41,7 @@ impl PodTraits {
             let protocol = port.protocol.as_deref().unwrap_or("TCP").to_owned();
             Some(NamedPort { protocol, name: port.name.clone()?, number: u16::try_from(port.container_port).ok()? })
         });
+
         Some(PodTraits { labels: pod.metadata.labels.clone().unwrap_or_default(), ports: named.collect() })
     }
 }
@@ -127,6 +129,7 @@ fn isolation<'a>(pod: &PodTraits, policies: impl IntoIterator<Item = &'a Network
             egress.get_or_insert_default().extend(rules.iter().flat_map(egress_lines));
         }
     }
+
     let union = |lines: Option<Vec<AllowRule>>| lines.and_then(AllowList::union).map(Arc::new);
     Isolation { ingress: union(ingress), egress: union(egress) }
 }

@@ -137,6 +137,7 @@ async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
         .filter_map(|addr| link.shared_channel(&addr).ok())
         .map(|channel| lookup(channel, image));
     let mut lookups: FuturesUnordered<_> = lookups.collect();
+
     let first = async {
         while let Some(response) = lookups.next().await {
             if let Ok(stored) = response {

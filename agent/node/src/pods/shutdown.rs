@@ -71,9 +71,11 @@ pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
             args.data_dir.display()
         )
     })?;
+
     writeln!(agent, "{} {}", args.grace_period, args.grace_period_critical_pods)?;
     let mut left = String::new();
     agent.read_to_string(&mut left).context("waiting for the agent")?;
+
     ensure!(!left.is_empty(), "the agent exited before its pods terminated; retry when it is running");
     ensure!(
         left == "0",

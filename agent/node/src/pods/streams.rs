@@ -214,6 +214,7 @@ async fn exec(
         let Ok(Some(frame)) = message else { return Ok(()) };
         first = Some(frame);
     }
+
     let window = first.as_ref().filter(|frame| frame.channel == RESIZE).and_then(|frame| size(&frame.data));
     let stream = pods.exec(&exec_request(request, window)).await?;
     run(stream, first, request.tty, send, incoming).await

@@ -27,9 +27,10 @@ struct NodeApi {
 /// Opens the volume manager. The default data directory uses the standard kubelet directory; with a custom one,
 /// several agents may share the host.
 pub fn open(node: &str, data_dir: &Path, link: &Link) -> anyhow::Result<Arc<VolumeManager>> {
-    let dir = match data_dir == Path::new("/var/lib/skiff") {
-        true => KUBELET_DIR.into(),
-        false => std::path::absolute(data_dir.join("agent/kubelet"))?,
+    let dir = if data_dir == Path::new("/var/lib/skiff") {
+        KUBELET_DIR.into()
+    } else {
+        std::path::absolute(data_dir.join("agent/kubelet"))?
     };
     let api = Arc::new(NodeApi { node: node.into(), link: link.clone(), cached: Mutex::default() });
     Ok(VolumeManager::open(KubeletDir(dir), data_dir.join("agent/mounts"), api)?)

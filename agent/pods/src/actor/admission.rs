@@ -56,11 +56,13 @@ impl PodActor {
             let read = read.unwrap_or_else(|late| Err(crate::traits::NodeError::ReadNode(late.to_string())));
             node = read.inspect_err(|error| tracing::warn!("admitting a pod without the node's labels: {error}")).ok();
         }
+
         // A pod waits for a device plugin's resources instead: the plugin may only be restarting.
         if let Some(allocatable) = node.as_mut().and_then(|node| node.status.as_mut()?.allocatable.as_mut()) {
             let offers = self.ctx.deps.devices.offers();
             allocatable.retain(|name, _| !offers.borrow().contains_key(name));
         }
+
         let offer = NodeAllocatable {
             capacity: self.ctx.config.capacity,
             max_pods: self.ctx.config.max_pods,

@@ -54,11 +54,10 @@ impl PodActor {
         if state.fenced {
             if matches!(self.observed.sandbox, Sandbox::Ready { .. }) {
                 self.observed.sandbox = Sandbox::Lost;
-                let message = match self.current.removed || self.pod().metadata.deletion_timestamp.is_some() {
-                    true => "Killed the pod: it was moved or deleted, and its fencing lease has expired",
-                    false => {
-                        "Killed the pod: its fencing lease expired. It restarts here with its data unless it was moved"
-                    }
+                let message = if self.current.removed || self.pod().metadata.deletion_timestamp.is_some() {
+                    "Killed the pod: it was moved or deleted, and its fencing lease has expired"
+                } else {
+                    "Killed the pod: its fencing lease expired. It restarts here with its data unless it was moved"
                 };
                 self.report(true, "Fenced", message).await;
             }
@@ -99,9 +98,10 @@ impl PodActor {
     }
 
     async fn report(&self, warning: bool, reason: &str, message: &str) {
-        match warning {
-            true => tracing::warn!(reason, "{message}"),
-            false => tracing::info!(reason, "{message}"),
+        if warning {
+            tracing::warn!(reason, "{message}");
+        } else {
+            tracing::info!(reason, "{message}");
         }
         self.ctx.report_event(self.pod(), None, warning, reason, message.into()).await;
     }

@@ -552,6 +552,7 @@ impl PodActor {
     /// Reattaches the pod to the network after an agent restart.
     fn reattach(&self) {
         let (Some(sandbox), Some(PodIps(known))) = (self.sandbox.clone(), self.ip()) else { return };
+
         let ctx = self.ctx.clone();
         let pod = self.pod().clone();
         let sender = self.sender.clone();

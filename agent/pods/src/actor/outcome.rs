@@ -242,11 +242,13 @@ impl PodActor {
         self.refresh_is_stale = self.refreshing;
         self.renew_ms = u64::MAX;
         self.observed.ip = None;
+
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
             self.allocation.release();
             self.release_devices();
             return;
         }
+
         self.start_over(now_ms());
     }
 

@@ -88,6 +88,7 @@ impl PodActor {
     async fn request_allocation(&mut self) {
         let requests = Requests::of(self.pod());
         let rejection = self.allocation.change(requests, Rank::of(self.pod()), self.ctx.config.capacity).err();
+
         match &rejection {
             None => {
                 self.observed.given = requested_resources(self.pod());
@@ -102,6 +103,7 @@ impl PodActor {
             }
             Some(_) => {}
         }
+
         self.observed.resize.pending = rejection;
     }
 

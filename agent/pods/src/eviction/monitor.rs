@@ -160,8 +160,10 @@ impl PressureMonitor {
         if before == pressure {
             return;
         }
+
         self.ctx.strain.send_modify(|strain| strain.pressure = pressure);
         let _ = self.ctx.reports.send(Report::Pressure(pressure)).await;
+
         for (old, is) in before.conditions().into_iter().zip(pressure.conditions()) {
             if old.holds != is.holds {
                 let reason = is.reason.replacen("Kubelet", "Node", 1);
@@ -179,6 +181,7 @@ impl PressureMonitor {
         if self.collect_from_ms > now {
             return;
         }
+
         let is_enough =
             move |now: &SignalReadings| now.amounts.get(&Signal::ImageFs).is_none_or(|disk| gc.is_done(*disk));
         if self.remove_images(is_enough).await == GcOutcome::NothingLeft {
@@ -220,6 +223,7 @@ impl PressureMonitor {
         {
             return true;
         }
+
         let short = self.in_force.shortages(&self.observer()());
         let Some(shortage) = short.into_iter().find(|shortage| shortage.signal == signal) else { return true };
         // Eviction frees nothing on a file system that pods do not write to.

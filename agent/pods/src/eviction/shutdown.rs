@@ -20,10 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Returns how many pods are still running. The agent admits no pods afterwards.
 pub async fn run(ctx: &Context, directory: &PodDirectory, [ordinary, critical]: [Duration; 2]) -> usize {
     ctx.node_event(false, "Shutdown", "The node is shutting down; terminating its pods".into()).await;
+
     let left = |with_critical: bool| {
         let counts = |pod: &PodSnapshot| !pod.is_torn_down && (with_critical || !is_critical(&pod.object));
         directory.all().iter().filter(|(_, pod)| counts(pod)).count()
     };
+
     for (with_critical, grace) in [(false, ordinary), (true, critical)] {
         ctx.strain
             .send_modify(|strain| strain.shutdown = Some(Shutdown { with_critical, grace_seconds: grace.as_secs() }));

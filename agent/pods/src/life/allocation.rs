@@ -173,6 +173,7 @@ impl PodAllocation {
     pub fn change(&mut self, wanted: Requests, rank: Rank, node: NodeCapacity) -> Result<(), ResizeRejection> {
         // Only later releases should wake the caller.
         self.freed.mark_unchanged();
+
         let mut result = Ok(());
         self.ledger.send_if_modified(|ledger| {
             let is_new = ledger.enqueue(&self.uid, rank, wanted);

@@ -66,6 +66,7 @@ fn next(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
     let Some((container, init)) = non_ephemeral(spec).find(|(container, _)| container.name == name) else {
         return RestartAction::Nothing;
     };
+
     let rule = container.restart_policy_rules.iter().flatten().find(|rule| fits(rule, code));
     let policy = container.restart_policy.as_deref().or(spec.restart_policy.as_deref());
     match (rule.map(|rule| rule.action.as_str()), policy) {

@@ -133,10 +133,12 @@ fn pod_resources(
     if observed.given.is_empty() {
         return (None, None);
     }
+
     let non_empty = |list: BTreeMap<String, Quantity>| Some(list).filter(|list| !list.is_empty());
     let pod_with = |by_container| {
         if is_allocated(pod, by_container) { Cow::Borrowed(pod) } else { Cow::Owned(with_allocated(pod, by_container)) }
     };
+
     let in_force = pod_with(&observed.in_force);
     let resources = ResourceRequirements {
         requests: non_empty(pod_requests(&in_force)),

@@ -88,10 +88,12 @@ impl Pressure {
         if active.is_empty() || is_critical(pod) {
             return None;
         }
+
         let is_memory_only = self == Pressure { memory: true, ..Pressure::default() };
         if is_memory_only && (qos_class(pod) != "BestEffort" || tolerates_memory_pressure(pod)) {
             return None;
         }
+
         let message = format!("Pod was rejected: The node had condition: [{}]. ", active.join(" "));
         Some(PodOutcome { failed: true, reason: EVICTED.into(), message })
     }

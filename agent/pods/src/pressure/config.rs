@@ -74,6 +74,7 @@ impl PressureConfig {
             let below = self.eviction_hard.threshold(signal, u64::try_from(capacity).unwrap_or(0));
             i64::try_from(below).unwrap_or(i64::MAX)
         };
+
         let left = |capacity: i64, withheld: i64| capacity.saturating_sub(withheld).max(0);
         let memory = memory_bytes.saturating_add(threshold(Signal::Memory, capacity.memory_bytes));
         let disk = capacity.ephemeral_storage_bytes;

@@ -140,6 +140,7 @@ impl HttpGet {
             ("Accept", "*/*".to_owned()),
             ("Connection", "close".to_owned()),
         ];
+
         let mut request = Request::get(&self.path);
         for (name, default) in &defaults {
             // An empty value removes the header, except that a request always has a host.
@@ -148,6 +149,7 @@ impl HttpGet {
                 _ => request = request.header(*name, default),
             }
         }
+
         let is_default = |name: &str| defaults.iter().any(|(default, _)| default.eq_ignore_ascii_case(name));
         let headers = self.headers.iter().filter(|(name, value)| !value.is_empty() || !is_default(name));
         headers.fold(request, |request, (name, value)| request.header(name, value)).body(Empty::new())
@@ -157,9 +159,10 @@ impl HttpGet {
         let fail = |error: &dyn Display| format!("{}: {error}", self.describe(target));
         let request = self.request(purpose).map_err(|error| fail(&error))?;
         let stream = connect(target, &self.host, self.port).await.map_err(|error| fail(&error))?;
-        let stream: Box<dyn tls::Stream> = match self.tls {
-            true => Box::new(tls::wrap(stream, &self.host).await.map_err(|error| fail(&error))?),
-            false => Box::new(stream),
+        let stream: Box<dyn tls::Stream> = if self.tls {
+            Box::new(tls::wrap(stream, &self.host).await.map_err(|error| fail(&error))?)
+        } else {
+            Box::new(stream)
         };
 
         // Match the behaviour of Go's HTTP client.
@@ -200,6 +203,7 @@ fn without_dot_segments(path: &str) -> String {
             _ => segments.push(segment),
         }
     }
+
     if path.ends_with("/.") || path.ends_with("/..") {
         segments.push("");
     }

@@ -47,6 +47,7 @@ pub async fn connect(target: &ProbeTarget, host: &str, port: u16) -> Result<toki
         "" => vec![SocketAddr::new(target.ip, port)],
         _ => lookup_host((host, port)).await.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?.collect(),
     };
+
     let mut last_error = format!("dial tcp: lookup {host}: no such host");
     for address in addresses {
         match netns::connect(target.netns.as_deref(), address).await {

@@ -27,6 +27,7 @@ pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileR
         "RuntimeDefault" => ProfileRequest::Profile(DEFAULT),
         _ => ProfileRequest::Profile(profile.localhost_profile.as_deref().unwrap_or_default()),
     };
+
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
     let noted = pod.metadata.annotations.as_ref().and_then(|notes| notes.get(&key)).filter(|note| !note.is_empty());
     let noted = noted.map(|note| match note.as_str() {
@@ -34,6 +35,7 @@ pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileR
         "runtime/default" => ProfileRequest::Profile(DEFAULT),
         other => ProfileRequest::Profile(other.strip_prefix("localhost/").unwrap_or(other)),
     });
+
     let container_context = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
     container_context.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(ProfileRequest::Unspecified)

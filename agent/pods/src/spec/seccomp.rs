@@ -23,11 +23,12 @@ fn profile_name<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a
     let Some(profile) = profile.filter(|profile| profile.type_ == "Localhost" && !is_privileged) else {
         return Ok(None);
     };
+
     let name = profile.localhost_profile.as_deref().unwrap_or_default();
-    match Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
-        true => Ok(Some(name)),
-        false => Err(format!("the seccomp profile {name:?} must be relative and without '..'")),
+    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+        return Err(format!("the seccomp profile {name:?} must be relative and without '..'"));
     }
+    Ok(Some(name))
 }
 
 #[cfg(test)]

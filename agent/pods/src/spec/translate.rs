@@ -28,7 +28,7 @@ pub fn identity(pod: &Pod) -> PodIdentity {
 /// Builds the runtime's pod spec.
 ///
 /// `pids_max` limits the processes and threads of all containers; 0 for no limit.
-pub fn pod_spec(pod: &Pod, hostname: &str, places: &[ResolvedVolume], pids_max: u64) -> PodSpec {
+pub fn pod_spec(pod: &Pod, hostname: &str, volumes: &[ResolvedVolume], pids_max: u64) -> PodSpec {
     let id = identity(pod);
     let spec = pod.spec.as_ref();
     let flag = |flag: Option<bool>| flag.unwrap_or(false);
@@ -46,8 +46,8 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[ResolvedVolume], pids_max: 
         host_ipc: spec.is_some_and(|spec| flag(spec.host_ipc)),
         share_process_namespace: spec.is_some_and(|spec| flag(spec.share_process_namespace)),
         sysctls: sysctls.into_iter().map(|sysctl| (sysctl.name, sysctl.value)).collect(),
-        tmpfs: places.iter().filter_map(|place| place.tmpfs.clone()).collect(),
-        shared: places.iter().filter(|place| is_shared(pod, place)).map(|place| place.path.clone()).collect(),
+        tmpfs: volumes.iter().filter_map(|volume| volume.tmpfs.clone()).collect(),
+        shared: volumes.iter().filter(|volume| is_shared(pod, volume)).map(|volume| volume.path.clone()).collect(),
         // As with the kubelet, Guaranteed pods are siblings of the other two QoS cgroups.
         class: Some(qos_class(pod)).filter(|class| *class != "Guaranteed").unwrap_or_default().to_lowercase(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
@@ -58,12 +58,12 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[ResolvedVolume], pids_max: 
 
 /// Whether containers propagate mounts to each other in an ephemeral volume. On the host, such a mount would outlive
 /// the pod, and its files would be deleted with the volume.
-fn is_shared(pod: &Pod, place: &ResolvedVolume) -> bool {
+fn is_shared(pod: &Pod, volume: &ResolvedVolume) -> bool {
     let containers =
         pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-    place.is_ephemeral()
-        && mounts.any(|mount| mount.name == place.name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
+    volume.is_ephemeral()
+        && mounts.any(|mount| mount.name == volume.name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
 }
 
 /// The pod's host ports.
@@ -122,7 +122,7 @@ pub struct ContainerInputs<'a> {
     pub attempt: u32,
     pub image: &'a EnsuredImage,
     pub env: &'a [(String, String)],
-    pub places: &'a [ResolvedVolume],
+    pub volumes: &'a [ResolvedVolume],
     pub paths: &'a PodPaths,
     /// For OOM scores.
     pub node: NodeCapacity,
@@ -191,8 +191,8 @@ impl ContainerInputs<'_> {
         let devices = self.container.volume_devices.iter().flatten().map(|wanted| {
             let name = &wanted.name;
             let target = wanted.device_path.clone();
-            let place = self.places.iter().find(|place| place.name == *name && place.is_device());
-            let place = place
+            let volume = self.volumes.iter().find(|volume| volume.name == *name && volume.is_device());
+            let volume = volume
                 .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
 
             if is_privileged && target.starts_with("/dev/") {
@@ -200,7 +200,7 @@ impl ContainerInputs<'_> {
                     "a privileged container uses the node's /dev: give {name} a devicePath outside it"
                 ));
             }
-            Ok(Device { source: place.path.clone(), target, read: true, write: !place.read_only })
+            Ok(Device { source: volume.path.clone(), target, read: true, write: !volume.read_only })
         });
         devices.collect()
     }
@@ -210,10 +210,10 @@ impl ContainerInputs<'_> {
             self.container.security_context.as_ref().and_then(|context| context.privileged).unwrap_or(false);
         let mut mounts = Vec::new();
         for wanted in self.container.volume_mounts.iter().flatten() {
-            let place = self.places.iter().find(|place| place.name == wanted.name);
-            let place =
-                place.ok_or_else(|| format!("the volume mount {:?} names no volume of the pod", wanted.name))?;
-            if place.is_device() {
+            let volume = self.volumes.iter().find(|volume| volume.name == wanted.name);
+            let volume =
+                volume.ok_or_else(|| format!("the volume mount {:?} names no volume of the pod", wanted.name))?;
+            if volume.is_device() {
                 return Err(format!("volume {} has volumeMode Block, but is specified in volumeMounts", wanted.name));
             }
 
@@ -226,37 +226,37 @@ impl ContainerInputs<'_> {
             }
 
             let is_bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if is_bidirectional && (!privileged || (place.is_ephemeral() && !is_shared(self.pod, place))) {
+            if is_bidirectional && (!privileged || (volume.is_ephemeral() && !is_shared(self.pod, volume))) {
                 return Err(format!(
                     "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
                     wanted.name
                 ));
             }
 
-            let image = match &place.content {
+            let image = match &volume.content {
                 VolumeContent::Image(id) => id.clone(),
                 _ => String::new(),
             };
             let mut mount = Mount {
-                source: place.path.clone(),
+                source: volume.path.clone(),
                 no_exec: !image.is_empty(),
                 image,
                 sub_path,
                 target: wanted.mount_path.clone(),
                 read_only: wanted.read_only.unwrap_or(false)
-                    || place.read_only
-                    || place.content == VolumeContent::Files,
+                    || volume.read_only
+                    || volume.content == VolumeContent::Files,
                 recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional: is_bidirectional,
-                devices: privileged && matches!(place.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
+                devices: privileged && matches!(volume.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
                 default_devices: matches!(
-                    place.content,
+                    volume.content,
                     VolumeContent::Empty | VolumeContent::Persistent | VolumeContent::Host(_)
                 ),
                 ..Mount::default()
             };
-            mount_options::apply(&place.options, &mut mount);
+            mount_options::apply(&volume.options, &mut mount);
             mounts.push(mount);
         }
 
@@ -274,6 +274,7 @@ impl ContainerInputs<'_> {
             (self.paths.dir.join("resolv.conf"), "/etc/resolv.conf".to_owned()),
             (self.paths.termination(&self.container.name, self.attempt), message),
         ];
+
         for (source, target) in files {
             if !mounts.iter().any(|mount| mount.target.trim_end_matches('/') == target) {
                 mounts.push(Mount { source, target, ..Mount::default() });
@@ -385,7 +386,7 @@ mod tests {
         };
         let image =
             EnsuredImage { id: "sha256:0".into(), image_ref: String::new(), config, present: true, size_bytes: 0 };
-        let place = ResolvedVolume {
+        let volume = ResolvedVolume {
             name: "v".into(),
             options: Vec::new(),
             path: "/v".into(),
@@ -402,7 +403,7 @@ mod tests {
             attempt: 2,
             image: &image,
             env: &env,
-            places: &[place],
+            volumes: &[volume],
             paths: &paths,
             node: NodeCapacity::default(),
             seccomp_default: false,

@@ -10,7 +10,7 @@ pub async fn fill(
     pod: &Pod,
     container: &Container,
     image: &str,
-    places: &[ResolvedVolume],
+    volumes: &[ResolvedVolume],
 ) -> Result<(), String> {
     let Some(names) =
         pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(skiff_types::keys::COPY_UP))
@@ -21,13 +21,13 @@ pub async fn fill(
     for mount in container.volume_mounts.iter().flatten() {
         let is_whole = mount.sub_path.iter().chain(&mount.sub_path_expr).all(String::is_empty);
         let is_wanted = is_whole && names.split(',').any(|name| name.trim() == mount.name);
-        let Some(place) = places.iter().find(|place| is_wanted && place.name == mount.name) else { continue };
+        let Some(volume) = volumes.iter().find(|volume| is_wanted && volume.name == mount.name) else { continue };
 
-        if matches!(place.content, VolumeContent::Persistent | VolumeContent::Mounted(_)) && !place.read_only {
+        if matches!(volume.content, VolumeContent::Persistent | VolumeContent::Mounted(_)) && !volume.read_only {
             let images = images.clone();
             let image = image.to_owned();
             let path = mount.mount_path.clone();
-            let dir = place.path.clone();
+            let dir = volume.path.clone();
             let copied = tokio::task::spawn_blocking(move || images.copy_up(&image, &path, &dir)).await;
             copied.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         }

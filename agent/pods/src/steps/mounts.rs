@@ -22,52 +22,52 @@ use crate::volumes::{ResolvedVolume, VolumeContent};
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Mounts the pod's CSI and network volumes. The kubelet directory is made a shared mount for pods that may be drivers.
-pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Result<(), String> {
+pub async fn set_up(ctx: &Context, pod: &Pod, volumes: &[ResolvedVolume]) -> Result<(), String> {
     let dir = &ctx.deps.mounts.dir;
-    if places.iter().any(|place| place.path.starts_with(&dir.0)) {
+    if volumes.iter().any(|volume| volume.path.starts_with(&dir.0)) {
         dir.share().map_err(|error| error.to_string())?;
     }
 
-    for place in places {
-        let ignored = mount_options::apply(&place.options, &mut Default::default()).join(",");
+    for volume in volumes {
+        let ignored = mount_options::apply(&volume.options, &mut Default::default()).join(",");
         if !ignored.is_empty() {
             let message = format!(
                 "The mountOptions {ignored} of the volume {:?} have no effect on a directory; set them on its file system on the node",
-                place.name
+                volume.name
             );
             ctx.event(pod, None, true, "IgnoredMountOptions", message).await;
         }
 
-        let VolumeContent::Mounted(wanted) = &place.content else { continue };
+        let VolumeContent::Mounted(wanted) = &volume.content else { continue };
         let setup_error = |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", wanted.name);
 
         // A pod may reference one PVC twice.
-        let sharing: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
-        if sharing.iter().any(|other| other.content != place.content) {
+        let sharing: Vec<_> = volumes.iter().filter(|other| other.path == volume.path).collect();
+        if sharing.iter().any(|other| other.content != volume.content) {
             return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
-        let place = ResolvedVolume { read_only: sharing.iter().all(|other| other.read_only), ..place.clone() };
+        let volume = ResolvedVolume { read_only: sharing.iter().all(|other| other.read_only), ..volume.clone() };
         let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
 
         let span = tracing::error_span!("mount", volume = wanted.name);
-        span.in_scope(|| tracing::debug!(plugin, read_only = place.read_only, "mounting the volume"));
+        span.in_scope(|| tracing::debug!(plugin, read_only = volume.read_only, "mounting the volume"));
         let begun = Instant::now();
-        let mounted = mount(ctx, pod, wanted, place).instrument(span).await;
+        let mounted = mount(ctx, pod, wanted, volume).instrument(span).await;
         metrics::volume_mount(plugin, begun, mounted.is_err());
         mounted.map_err(|reason| setup_error(&reason))?;
     }
     Ok(())
 }
 
-async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolume) -> Result<(), String> {
+async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, volume: ResolvedVolume) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
-    let policy = match ctx.deps.mounts.set_up(pod, wanted, place.read_only).await.map_err(|error| error.to_string())? {
+    let policy = match ctx.deps.mounts.set_up(pod, wanted, volume.read_only).await.map_err(|error| error.to_string())? {
         Ownership::Unchanged => return Ok(()),
         Ownership::Apply => context.fs_group_change_policy,
         Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
     };
     let Some(group) = context.fs_group.and_then(|group| u32::try_from(group).ok()) else { return Ok(()) };
-    let applying = spawn_blocking_step(move || apply_fs_group_to_dir(&place.path, group, policy.as_deref()));
+    let applying = spawn_blocking_step(move || apply_fs_group_to_dir(&volume.path, group, policy.as_deref()));
     let applied = log_if_slow("fsGroup to be applied to the volume's files", applying).await;
     applied.map_err(std::io::Error::other).flatten().map_err(|error| format!("apply fsGroup: {error}"))
 }

@@ -47,9 +47,9 @@ pub async fn sandbox(
 ) -> Result<(RuntimePod, Option<Vec<IpAddr>>), SandboxError> {
     let fail = |reason: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {reason}"));
     has_handler(ctx, pod).await.map_err(fail)?;
-    let places = volumes::resolve_all(pod, ctx.places(&paths.volumes(), state))
+    let volumes = volumes::resolve_all(pod, ctx.places(&paths.volumes(), state))
         .map_err(|reason| ("FailedMount", format!("MountVolume.SetUp failed: {reason}")))?;
-    mounts::set_up(ctx, pod, &places).await.map_err(|reason| ("FailedMount", reason))?;
+    mounts::set_up(ctx, pod, &volumes).await.map_err(|reason| ("FailedMount", reason))?;
     let unprepared =
         |reason| ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {reason}"));
     log_if_slow("the DRA drivers to prepare the pod's claims", ctx.deps.claims.prepare(pod))
@@ -57,7 +57,7 @@ pub async fn sandbox(
         .map_err(unprepared)?;
     let hostname = etc_files::hostname(pod, &ctx.config.node_name);
     let kernel_name = etc_files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
-    let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max);
+    let mut spec = pod_spec(pod, &kernel_name, &volumes, ctx.config.pod_pids_max);
     spec.user_ranges = admit::has_user_namespace(pod).then(|| ctx.config.user_ranges.clone());
     spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;
@@ -136,9 +136,11 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
         let deleting = log_if_slow("the pod's processes to exit", runtime_pod.delete());
         metrics::runtime("stop_podsandbox", deleting).await.map_err(|error| error.to_string())?;
     }
+
     if has_pod_network {
         ctx.deps.network.detach(identity(pod).uid).await.map_err(|error| error.to_string())?;
     }
+
     ctx.running.release(pod);
     mounts::tear_down(ctx, pod).await
 }
@@ -217,15 +219,15 @@ pub async fn files(
         let at = ctx.places(&volumes_dir, &desired);
         volume_files::write(&sources, &runtime_pod, at, first)?;
 
-        let places = volumes::resolve_all(&pod, at).unwrap_or_default();
+        let volumes = volumes::resolve_all(&pod, at).unwrap_or_default();
         if ctx.config.exposes_volumes
             && let Err(error) = exposed::add_pod(at.kubelet, &identity(&pod).uid, &paths.dir)
         {
             tracing::warn!("backup tools will not find this pod in the kubelet directory: {error}");
         }
-        for place in places.iter().filter(|_| ctx.config.exposes_volumes) {
-            if let Err(error) = exposed::add(&pod, &paths.dir, place, at) {
-                tracing::warn!(volume = %place.path.display(), "backup tools will not find this volume: {error}");
+        for volume in volumes.iter().filter(|_| ctx.config.exposes_volumes) {
+            if let Err(error) = exposed::add(&pod, &paths.dir, volume, at) {
+                tracing::warn!(volume = %volume.path.display(), "backup tools will not find this volume: {error}");
             }
         }
 
@@ -250,6 +252,7 @@ fn small_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> Texts {
     let spec = pod.spec.clone().unwrap_or_default();
     let resolver =
         etc_files::resolver(&spec, namespace, &config.cluster_dns, &config.cluster_domain, &ctx.host_resolver());
+
     vec![
         ("hosts", etc_files::hosts(pod, &hostname, &config.cluster_domain, &situation.pod_ips, &host_file)),
         ("hostname", format!("{hostname}\n")),
@@ -278,18 +281,21 @@ fn apply_fs_group(pod: &Pod, state: &DesiredState, at: VolumeRoots<'_>) -> Resul
     let Some(group) = fs_group(pod) else { return Ok(()) };
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
-    let lasts = |place: &ResolvedVolume| {
-        matches!(place.content, VolumeContent::Persistent | VolumeContent::Local(_)) && !place.read_only
+
+    let lasts = |volume: &ResolvedVolume| {
+        matches!(volume.content, VolumeContent::Persistent | VolumeContent::Local(_)) && !volume.read_only
     };
+
     let runs = |other: &&Arc<Pod>| other.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     let others = state.pods.values().filter(runs).filter(|other| other.metadata.uid != pod.metadata.uid);
     let in_use: Vec<ResolvedVolume> =
         others.flat_map(|other| volumes::resolve_all(other, at).unwrap_or_default()).collect();
-    let is_free = |place: &ResolvedVolume| !in_use.iter().any(|used| used.path == place.path);
-    volumes::resolve_all(pod, at)?.into_iter().filter(lasts).filter(is_free).try_for_each(|place| {
+    let is_free = |volume: &ResolvedVolume| !in_use.iter().any(|used| used.path == volume.path);
+
+    volumes::resolve_all(pod, at)?.into_iter().filter(lasts).filter(is_free).try_for_each(|volume| {
         let setup_error =
-            |error| format!("MountVolume.SetUp failed for volume {:?} : apply fsGroup: {error}", place.name);
-        apply_fs_group_to_dir(&place.path, group, policy).map_err(setup_error)
+            |error| format!("MountVolume.SetUp failed for volume {:?} : apply fsGroup: {error}", volume.name);
+        apply_fs_group_to_dir(&volume.path, group, policy).map_err(setup_error)
     })
 }
 

@@ -177,14 +177,14 @@ impl ContainerStarter {
     }
 
     /// Ensures that the container's image volumes are present.
-    async fn volume_images(&self, container: &Container, places: &mut [ResolvedVolume]) -> Result<(), StartError> {
-        for place in places {
-            let VolumeContent::Image(image) = &mut place.content else { continue };
-            if !container.volume_mounts.iter().flatten().any(|mount| mount.name == place.name) {
+    async fn volume_images(&self, container: &Container, volumes: &mut [ResolvedVolume]) -> Result<(), StartError> {
+        for volume in volumes {
+            let VolumeContent::Image(image) = &mut volume.content else { continue };
+            if !container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name) {
                 continue;
             }
-            let mut volumes = self.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-            let source = volumes.find(|volume| volume.name == place.name).and_then(|volume| volume.image.as_ref());
+            let mut declared = self.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+            let source = declared.find(|spec| spec.name == volume.name).and_then(|spec| spec.image.as_ref());
             let policy = source.and_then(|source| source.pull_policy.as_deref());
             *image = self.image(container, image.clone(), policy).await?.id;
         }
@@ -214,9 +214,9 @@ impl ContainerStarter {
 
         let volumes_dir = self.paths.volumes();
         let now = self.ctx.now();
-        let mut places =
+        let mut volumes =
             volumes::resolve_all(&self.pod, self.ctx.places(&volumes_dir, &now)).map_err(StartError::Config)?;
-        self.volume_images(container, &mut places).await?;
+        self.volume_images(container, &mut volumes).await?;
 
         let parts = ContainerInputs {
             pod: &self.pod,
@@ -224,7 +224,7 @@ impl ContainerStarter {
             attempt,
             image,
             env: &env,
-            places: &places,
+            volumes: &volumes,
             paths: &self.paths,
             node: config.capacity,
             seccomp_default: config.bounds.seccomp_default,
@@ -236,7 +236,7 @@ impl ContainerStarter {
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         // A container that continues with its files has filled its volumes, and may have emptied them since.
         if !docker::keeps_files(&self.pod) || kept_files::image_id(&self.sandbox, container).is_none() {
-            copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &places)
+            copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &volumes)
                 .await
                 .map_err(failed)?;
         }
@@ -304,6 +304,7 @@ impl ContainerStarter {
         if listed.iter().chain([&self.pod]).all(|pod| lease::request(pod).is_none()) {
             return Ok(());
         }
+
         let armed = self.ctx.lease_holder(&self.pod).may_start(&self.sandbox);
         let mut armed = std::pin::pin!(self.cancel.run_until_cancelled(armed));
         let Ok(in_time) = tokio::time::timeout(LEASE_LATE, &mut armed).await else {

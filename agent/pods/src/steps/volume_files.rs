@@ -23,40 +23,40 @@ type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
 ///
 /// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
 pub fn write(sources: &Sources<'_>, sandbox: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
-    let places = volumes::resolve_all(sources.pod, at)?;
-    let rendered = render(sources, &places);
+    let volumes = volumes::resolve_all(sources.pod, at)?;
+    let rendered = render(sources, &volumes);
     let points = mount_points::by_volume(sources.pod);
     let group = fs_group(sources.pod);
 
-    let write = |place: &ResolvedVolume| {
+    let write = |volume: &ResolvedVolume| {
         if first {
-            volumes::create(place, group)?;
+            volumes::create(volume, group)?;
         }
-        let dir = reachable(place, sandbox)?;
-        if first && place.content == VolumeContent::Empty && place.tmpfs.is_some() && group.is_some() {
+        let dir = reachable(volume, sandbox)?;
+        if first && volume.content == VolumeContent::Empty && volume.tmpfs.is_some() && group.is_some() {
             volumes::set_group_and_mode(&dir, group, 0o1777).map_err(|error| error.to_string())?;
         }
-        let Some(files) = rendered.get(place.name.as_str()) else { return Ok(()) };
+        let Some(files) = rendered.get(volume.name.as_str()) else { return Ok(()) };
         atomic::write(&dir, files.as_ref()?, group).map_err(|error| error.to_string())?;
-        make_mount_points(&dir, points.get(place.name.as_str()), &rendered)
+        make_mount_points(&dir, points.get(volume.name.as_str()), &rendered)
     };
 
-    let named = |place: &ResolvedVolume| {
-        let begun = Instant::now();
-        let written = write(place);
-        if let Some(plugin) = plugin(sources.pod, place).filter(|_| first) {
-            metrics::volume_mount(plugin, begun, written.is_err());
+    let named = |volume: &ResolvedVolume| {
+        let started = Instant::now();
+        let written = write(volume);
+        if let Some(plugin) = plugin(sources.pod, volume).filter(|_| first) {
+            metrics::volume_mount(plugin, started, written.is_err());
         }
-        written.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
+        written.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))
     };
 
-    places.iter().map(named).fold(Ok(()), Result::and)
+    volumes.iter().map(named).fold(Ok(()), Result::and)
 }
 
 /// The kubelet's name for the kind of a volume that is set up here.
-fn plugin(pod: &Pod, place: &ResolvedVolume) -> Option<&'static str> {
-    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == place.name)?;
-    Some(match place.content {
+fn plugin(pod: &Pod, resolved: &ResolvedVolume) -> Option<&'static str> {
+    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == resolved.name)?;
+    Some(match resolved.content {
         VolumeContent::Mounted(_) | VolumeContent::Image(_) => return None,
         VolumeContent::Empty => "kubernetes.io/empty-dir",
         VolumeContent::Host(_) => "kubernetes.io/host-path",
@@ -69,9 +69,10 @@ fn plugin(pod: &Pod, place: &ResolvedVolume) -> Option<&'static str> {
 }
 
 /// Renders all volumes within the pod's budget. In-memory volumes must also fit its memory limit.
-pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<'a> {
+pub fn render<'a>(sources: &Sources<'a>, resolved: &[ResolvedVolume]) -> Rendered<'a> {
     let volumes = sources.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == VolumeContent::Files).collect();
+    let mut volumes: Vec<_> =
+        volumes.zip(resolved).filter(|(_, resolved)| resolved.content == VolumeContent::Files).collect();
     // Tokens expire, so they come before anything that could use up the budget.
     volumes.sort_by_key(|(volume, _)| {
         let mut projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
@@ -85,10 +86,10 @@ pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<
         limit.unwrap_or(usize::MAX),
     );
 
-    let rendered = volumes.into_iter().map(|(volume, place)| {
+    let rendered = volumes.into_iter().map(|(volume, resolved)| {
         let files = sources.render(volume, &total_budget).and_then(|files| {
             let bytes = files.values().map(|file| file.bytes.len()).sum();
-            in_memory.charge(if place.tmpfs.is_some() { bytes } else { 0 }).map(|()| files)
+            in_memory.charge(if resolved.tmpfs.is_some() { bytes } else { 0 }).map(|()| files)
         });
         (volume.name.as_str(), files)
     });
@@ -109,9 +110,9 @@ fn make_mount_points(
 }
 
 /// The path through which the agent reaches a volume. In-memory volumes are in the helper's mount namespace.
-fn reachable(place: &ResolvedVolume, sandbox: &RuntimePod) -> Result<PathBuf, String> {
-    match place.tmpfs {
-        Some(_) => sandbox.through_helper(&place.path).map_err(|error| error.to_string()),
-        None => Ok(place.path.clone()),
+fn reachable(volume: &ResolvedVolume, sandbox: &RuntimePod) -> Result<PathBuf, String> {
+    match volume.tmpfs {
+        Some(_) => sandbox.through_helper(&volume.path).map_err(|error| error.to_string()),
+        None => Ok(volume.path.clone()),
     }
 }

@@ -63,6 +63,7 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
 fn fill(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
     fs::create_dir(dir)?;
     own_dir(dir, group)?;
+
     for (path, file) in files {
         let path = clean(path);
         let missing: Vec<_> =
@@ -71,10 +72,10 @@ fn fill(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
             fs::create_dir(parent)?;
             own_dir(parent, group)?;
         }
-        let place = dir.join(path);
-        fs::write(&place, &file.bytes)?;
-        chown(&place, file.owner, group)?;
-        fs::set_permissions(&place, PermissionsExt::from_mode(file.mode_with(group)))?;
+        let target = dir.join(path);
+        fs::write(&target, &file.bytes)?;
+        chown(&target, file.owner, group)?;
+        fs::set_permissions(&target, PermissionsExt::from_mode(file.mode_with(group)))?;
     }
     Ok(())
 }

@@ -139,6 +139,7 @@ impl ResolvConf {
             .iter()
             .filter_map(|file| std::fs::read(file).ok())
             .map(|text| ResolvConf::parse(&String::from_utf8_lossy(&text)));
+
         let mut last = ResolvConf::default();
         for resolver in parsed {
             if !resolver.nameservers.is_empty() {
@@ -185,9 +186,10 @@ pub fn resolver(
 
     let mut resolver = if cluster && !cluster_dns.is_empty() {
         let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
-        let own_searches = match options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
-            true => vec![format!("{namespace}.search.{domain}")],
-            false => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
+        let own_searches = if options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
+            vec![format!("{namespace}.search.{domain}")]
+        } else {
+            vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()]
         };
         ResolvConf {
             nameservers: cluster_dns.to_vec(),

@@ -31,13 +31,13 @@ fn record(dir: &Path, name: &str, target: &Path) -> io::Result<()> {
 }
 
 /// The kubelet's path for a volume, below `pods/UID/volumes`.
-fn path(pod: &Pod, place: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String> {
+fn path(pod: &Pod, resolved: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String> {
     let bound = || {
-        let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == place.name)?;
+        let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == resolved.name)?;
         at.volumes.get(&claim(pod, volume)?.0)?.metadata.name.clone()
     };
-    match place.content {
-        VolumeContent::Empty if place.tmpfs.is_none() => Some(format!("kubernetes.io~empty-dir/{}", place.name)),
+    match resolved.content {
+        VolumeContent::Empty if resolved.tmpfs.is_none() => Some(format!("kubernetes.io~empty-dir/{}", resolved.name)),
         VolumeContent::Local(_) => Some(format!("kubernetes.io~local-volume/{}", bound()?)),
         // The PersistentVolumes of `local-path` have a CSI source.
         VolumeContent::Persistent => Some(format!("kubernetes.io~csi/{}/mount", bound()?)),
@@ -46,21 +46,21 @@ fn path(pod: &Pod, place: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String
 }
 
 /// Mounts a volume, unless it is mounted. `dir` is the pod's directory.
-pub fn add(pod: &Pod, dir: &Path, place: &ResolvedVolume, at: VolumeRoots<'_>) -> io::Result<()> {
-    let (Some(path), Some(uid)) = (path(pod, place, at), &pod.metadata.uid) else { return Ok(()) };
+pub fn add(pod: &Pod, dir: &Path, volume: &ResolvedVolume, at: VolumeRoots<'_>) -> io::Result<()> {
+    let (Some(path), Some(uid)) = (path(pod, volume, at), &pod.metadata.uid) else { return Ok(()) };
     let target = at.kubelet.0.join("pods").join(uid).join("volumes").join(path);
     let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
-    if Some(inode(&place.path)?) == inode(&target).ok() {
+    if Some(inode(&volume.path)?) == inode(&target).ok() {
         return Ok(());
     }
 
     // Sharing the directory later would cover this mount with a copy.
     at.kubelet.share().map_err(io::Error::other)?;
-    record(dir, &place.name, &target)?;
+    record(dir, &volume.name, &target)?;
     fs::create_dir_all(&target)?;
 
     let no_value = None::<&str>;
-    mount(Some(&place.path), &target, no_value, MsFlags::MS_BIND, no_value)?;
+    mount(Some(&volume.path), &target, no_value, MsFlags::MS_BIND, no_value)?;
     // As a peer of its source, it would receive the mounts that containers make in the volume.
     Ok(mount(no_value, &target, no_value, MsFlags::MS_PRIVATE, no_value)?)
 }

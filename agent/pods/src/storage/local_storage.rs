@@ -120,14 +120,17 @@ impl StorageLimits {
     fn exceeded_limit(&self, usage: &StorageUsage) -> Option<String> {
         let over = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
         let used = |usages: &BTreeMap<String, DiskUsage>, name: &str| usages.get(name).map_or(0, |usage| usage.bytes);
+
         for (name, limit) in &self.volumes {
             if let Some(limit) = limit.as_ref().filter(|limit| over(used(&usage.volumes, name), limit)) {
                 return Some(format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "));
             }
         }
+
         if let Some(limit) = self.pod.as_ref().filter(|limit| over(usage.total().bytes, limit)) {
             return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "));
         }
+
         let (name, limit) = self.containers.iter().find(|(name, limit)| over(used(&usage.containers, name), limit))?;
         Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "))
     }

@@ -143,6 +143,7 @@ impl PodDirectory {
         let sandbox = pod.sandbox.ok_or_else(|| StreamError::NoSandbox { pod: name.into() })?;
         let netns = sandbox.netns_path().map_err(|error| StreamError::FindNetworkNamespace(error.to_string()))?;
         let netns = pod.own_network.then_some(netns);
+
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
         let stream = netns::connect(netns.as_deref(), address).await;
         stream.map_err(|error| StreamError::Connect {

@@ -277,6 +277,7 @@ fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
     let fail = |expected: &str| Err(format!("hostPath type check failed: {} is not a {expected}", source.path));
     let kind = fs::metadata(path).map(|metadata| metadata.file_type());
     let is = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
+
     match source.type_.as_deref().unwrap_or_default() {
         "" | "DirectoryOrCreate" if kind.is_err() => fs::create_dir_all(path)
             .and_then(|()| set_group_and_mode(path, None, 0o755))
@@ -313,7 +314,7 @@ mod tests {
                 volumes: &ObjectMap::default(),
             };
             let found = resolve(&Pod::default(), &volume, at);
-            assert_eq!(found.ok().map(|place| place.tmpfs.is_some()), expect, "{volume:?}");
+            assert_eq!(found.ok().map(|resolved| resolved.tmpfs.is_some()), expect, "{volume:?}");
         };
         check(json!({"name": "v", "emptyDir": {}}), Some(false));
         check(json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}), Some(true));

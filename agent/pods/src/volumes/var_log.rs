@@ -77,9 +77,11 @@ impl VarLog {
             log_dir.parent().map_or(Ok(()), create_dir)?;
             return if log_dir.is_symlink() { Ok(()) } else { symlink(&shared, log_dir) };
         }
+
         if shared.is_symlink() && shared.is_dir() {
             return Ok(());
         }
+
         // The pod is from an older release. Its helper rotates by path, so the move has to be atomic.
         let _ = fs::remove_file(&shared);
         symlink(&shared, &shared)?;
@@ -95,9 +97,11 @@ impl VarLog {
         let (namespace, rest) = name.split_once('_').unwrap_or_default();
         let mut stem = format!("{}_{namespace}_{container}-{id}", rest.split_once('_').unwrap_or_default().0);
         stem.truncate(STEM_BYTES_MAX);
+
         let link = self.dir().join("containers").join(stem + ".log");
         let target = self.shared(log_dir).unwrap_or_else(|| Path::new(VAR_LOG).join("pods").join(&*name));
         let target = target.join(container).join(format!("{attempt}.log"));
+
         if link.read_link().is_ok_and(|found| found == target) {
             return Ok(());
         }
@@ -111,6 +115,7 @@ impl VarLog {
         let name = log_dir.file_name().unwrap_or_default().to_string_lossy();
         let mut prefix = format!("{}_", name.split('_').nth(1).unwrap_or_default());
         prefix.truncate(STEM_BYTES_MAX);
+
         let links = fs::read_dir(self.dir().join("containers")).into_iter().flatten().flatten();
         for link in links.filter(|link| link.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())) {
             let Ok(target) = link.path().read_link() else { continue };
@@ -129,12 +134,14 @@ impl VarLog {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
             other => other,
         };
+
         // The link in the agent's directory goes last, so that an interrupted removal is found again.
         if let Some(shared) =
             self.shared(log_dir).or_else(|| log_dir.read_link().ok().filter(|to| to.file_name() == log_dir.file_name()))
         {
             remove(&shared)?;
         }
+
         if !log_dir.is_symlink() {
             remove(log_dir)?;
         }

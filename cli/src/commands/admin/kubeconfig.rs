@@ -136,10 +136,7 @@ async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
 /// A local cluster keeps its loopback address, which leads to whichever of its servers is alive.
 async fn default_server(api: &Api) -> String {
     let local = Api::from_kubeconfig(&Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"));
-    match local.is_ok_and(|local| local.ca == api.ca) {
-        true => api.host().to_owned(),
-        false => join_address(api).await,
-    }
+    if local.is_ok_and(|local| local.ca == api.ca) { api.host().to_owned() } else { join_address(api).await }
 }
 
 /// Returns the `roleRef` to bind. The API would accept a binding to a role that does not exist.

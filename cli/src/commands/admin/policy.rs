@@ -86,10 +86,10 @@ fn describe_verdict(verdict: &Verdict, direction: Direction) -> String {
 /// Returns the reason if no policy can deny this connection.
 fn is_always_allowed(from: &PodOrAddress, to: &PodOrAddress) -> Option<&'static str> {
     let is_same_node = !from.node.is_empty() && from.node == to.node;
-    match (from.is_host || to.is_host) && is_same_node {
-        true => Some("a node and its own pods always may"),
-        false => (from.end.ip.is_some() && from.end.ip == to.end.ip).then_some("a pod always reaches itself"),
+    if (from.is_host || to.is_host) && is_same_node {
+        return Some("a node and its own pods always may");
     }
+    (from.end.ip.is_some() && from.end.ip == to.end.ip).then_some("a pod always reaches itself")
 }
 
 fn target(text: &str) -> anyhow::Result<Target> {

@@ -69,9 +69,10 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let (backup, sha256) = tokio::task::block_in_place(|| {
         let threshold = disk_threshold(Default::default());
         let is_on_node = new.is_on_disk_of(&data_location::or_installed(None).join("agent"));
-        let file: Box<dyn Write> = match is_on_node && (args.images || args.volumes) {
-            true => Box::new(SparingFile { file: &new, threshold: Some(&threshold) }),
-            false => Box::new(&new),
+        let file: Box<dyn Write> = if is_on_node && (args.images || args.volumes) {
+            Box::new(SparingFile { file: &new, threshold: Some(&threshold) })
+        } else {
+            Box::new(&new)
         };
 
         let mut file = Digesting::new(io::BufWriter::with_capacity(NewFile::WRITE_BYTES, file));

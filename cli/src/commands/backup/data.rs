@@ -88,9 +88,10 @@ impl Data<'_> {
         let locations: Vec<_> = std::iter::once(beside).chain(original).collect();
 
         for location in &locations {
-            let place = match location.starts_with("s3://") {
-                true => Place::Bucket(Box::new(self.source.s3.bucket(location)?)),
-                false => Place::Folder { dir: format!("{location}/").into(), threshold: None },
+            let place = if location.starts_with("s3://") {
+                Place::Bucket(Box::new(self.source.s3.bucket(location)?))
+            } else {
+                Place::Folder { dir: format!("{location}/").into(), threshold: None }
             };
             let storage = place.repository(&path)?;
             let password = std::fs::read_to_string(self.dir.join(PASSWORDS).join(&path));

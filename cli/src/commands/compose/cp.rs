@@ -172,9 +172,10 @@ fn pack(root: (PathBuf, PathBuf), output: impl io::Write) -> io::Result<()> {
 
 /// The container wrote the archive, so it is unpacked aside, and only the requested entry is taken from it.
 fn unpack(archive: File, name: &str, args: &CpArgs) -> anyhow::Result<()> {
-    let (dir, new_name) = match Path::new(&args.destination).is_dir() {
-        true => (args.destination.as_str(), name),
-        false => split(&args.destination),
+    let (dir, new_name) = if Path::new(&args.destination).is_dir() {
+        (args.destination.as_str(), name)
+    } else {
+        split(&args.destination)
     };
     ensure!(name != "..", "give the container's path without `..`");
     let staging = tempfile::tempdir_in(dir)?;

@@ -74,9 +74,12 @@ pub struct ExecArgs {
 pub async fn run(objects: &Objects, args: ExecArgs) -> anyhow::Result<ExitCode> {
     let process = &args.process;
     let container = containers::running(objects, &args.words[0], args.index).await?.remove(0);
-    let complete = |entry: &String| match entry.contains('=') {
-        true => Some(entry.clone()),
-        false => std::env::var(entry).ok().map(|value| format!("{entry}={value}")),
+    let complete = |entry: &String| {
+        if entry.contains('=') {
+            Some(entry.clone())
+        } else {
+            std::env::var(entry).ok().map(|value| format!("{entry}={value}"))
+        }
     };
     let variables: Vec<_> = process.env.iter().filter_map(complete).collect();
 

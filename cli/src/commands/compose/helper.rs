@@ -38,6 +38,7 @@ pub fn pod(objects: &Objects, image: &str, command: &[&str]) -> Value {
         "name": "helper", "image": image, "imagePullPolicy": "IfNotPresent", "command": command,
         "securityContext": security, "resources": resources
     });
+
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"generateName": "compose-helper-", "labels": {LABEL: objects.project}},

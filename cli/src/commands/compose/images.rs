@@ -103,6 +103,7 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
 pub async fn build(project: &ProjectArgs, args: BuildArgs) -> anyhow::Result<()> {
     let conversion = project.convert(&ConvertArgs::of(args.services.clone()))?;
     let selected = conversion.images.into_iter().filter(|image| is_selected(&args.services, image));
+
     for mut build in selected.filter_map(|image| image.build) {
         build.flags.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
         for (is_set, flag) in [(args.no_cache, "--no-cache"), (args.pull, "--pull")] {

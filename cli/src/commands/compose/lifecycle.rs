@@ -56,6 +56,7 @@ pub fn in_stages(workloads: &[Value]) -> Vec<Vec<Value>> {
 /// The workloads that run these services, or all.
 pub fn select(workloads: &[Value], services: &[String]) -> Vec<Value> {
     let labels: Vec<_> = services.iter().map(|name| dns_label(name)).collect();
+
     let mut selected = Vec::new();
     for workload in workloads {
         let names = specs(template(workload)).map(|spec| meta::str_at(spec, &["name"]));

@@ -89,9 +89,10 @@ pub async fn run(objects: &Objects, args: &LogsArgs) -> anyhow::Result<()> {
         requires_pods: true,
     };
 
-    let pods = match args.current {
-        true => print_current(&objects.api, &query, &format, None).await?,
-        false => print_merged(&objects.api, &query, &format).await?,
+    let pods = if args.current {
+        print_current(&objects.api, &query, &format, None).await?
+    } else {
+        print_merged(&objects.api, &query, &format).await?
     };
     ensure!(pods > 0, "no such pods in the project {}; see `skiff compose ps`", objects.project);
     Ok(())
@@ -110,6 +111,7 @@ pub async fn copy(objects: &Objects, container: &Container) -> anyhow::Result<()
             }
         },
     };
+
     eprintln!("warning: {}: {error:#}", meta::name(&container.pod));
     Ok(())
 }

@@ -63,8 +63,10 @@ impl ProjectArgs {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
+
         let is_port = self.project_name.as_ref().is_some_and(|name| name.contains(':'));
         anyhow::ensure!(!is_port, "-p is the project's name; for a port, use `run --publish`");
+
         Ok(Source {
             working_dir: std::env::current_dir()?,
             files: self.file.clone(),

@@ -21,9 +21,10 @@ fn status(state: Option<&ContainerState>, now_ms: u64) -> String {
 
 fn command(args: &[String]) -> String {
     let joined = args.join(" ").replace('\n', " ");
-    match joined.chars().count() > COMMAND_MAX {
-        true => format!("\"{}…\"", joined.chars().take(COMMAND_MAX - 1).collect::<String>()),
-        false => format!("\"{joined}\""),
+    if joined.chars().count() > COMMAND_MAX {
+        format!("\"{}…\"", joined.chars().take(COMMAND_MAX - 1).collect::<String>())
+    } else {
+        format!("\"{joined}\"")
     }
 }
 

@@ -187,13 +187,12 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
         Verb::Ps(PsArgs { all, quiet, output }) => {
             let found = remove::prune_and_list(&open_host()?).await?;
             let shown: Vec<_> = found.iter().filter(|container| all || container.is_running()).collect();
-            match quiet {
-                true => {
-                    for container in &shown {
-                        outln!("{}", container.name());
-                    }
+            if quiet {
+                for container in &shown {
+                    outln!("{}", container.name());
                 }
-                false => output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?,
+            } else {
+                output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?;
             }
         }
         Verb::Logs { follow, tail, timestamps, name } => {

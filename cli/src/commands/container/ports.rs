@@ -126,6 +126,7 @@ pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Res
         // The container has already exited.
         return report_status(LISTENING);
     };
+
     for published in ports {
         match TcpListener::bind(published.at).await {
             Ok(listener) => {
@@ -134,6 +135,7 @@ pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Res
             Err(error) => return report_status(&format!("the port {} is unavailable: {error}", published.at)),
         }
     }
+
     report_status(LISTENING)?;
     container.readable().await.map(drop).context("waiting for the container to exit")
 }

@@ -46,9 +46,10 @@ pub async fn remove(host: &ContainerHost, container: &LocalContainer, force: boo
 pub async fn prune_and_list(host: &ContainerHost) -> anyhow::Result<Vec<LocalContainer>> {
     let mut left = Vec::new();
     for container in host.all().await? {
-        match container.label(REMOVE).is_empty() || container.is_running() || container.is_starting() {
-            true => left.push(container),
-            false => remove(host, &container, false).await?,
+        if container.label(REMOVE).is_empty() || container.is_running() || container.is_starting() {
+            left.push(container);
+        } else {
+            remove(host, &container, false).await?;
         }
     }
     Ok(left)

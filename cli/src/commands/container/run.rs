@@ -157,9 +157,10 @@ async fn create_pod(
 /// The host's `resolv.conf`, with the parts that the `--dns` flags replace.
 fn resolver(args: &RunArgs) -> String {
     // Resolvers on the host's loopback are reachable only with host networking.
-    let host = match args.network == "host" {
-        true => std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
-        false => ResolvConf::of_host().text(),
+    let host = if args.network == "host" {
+        std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
+    } else {
+        ResolvConf::of_host().text()
     };
     let is_replaced = |line: &&str| match line.split_whitespace().next() {
         Some("nameserver") => !args.dns.is_empty(),

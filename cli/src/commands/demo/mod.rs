@@ -78,9 +78,10 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         let _weight = cpu_weight::raise(cluster.host.instance())
             .inspect_err(|error| outln!("warning: requests may time out on a busy machine: {error:#}"));
 
-        match args.storage {
-            true => storage::run(&cluster, &guide, &mut report).await,
-            false => run_steps(&cluster, &guide, &mut report).await,
+        if args.storage {
+            storage::run(&cluster, &guide, &mut report).await
+        } else {
+            run_steps(&cluster, &guide, &mut report).await
         }
     };
     let played = tokio::select! {

@@ -274,6 +274,7 @@ fn processes_of(demo: &DemoClient<'_>, pod: &str) -> Vec<i32> {
     let needle = format!("POD_NAME={pod}\0");
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()));
+
     let is_its = |pid: &i32| {
         let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -281,6 +282,7 @@ fn processes_of(demo: &DemoClient<'_>, pod: &str) -> Vec<i32> {
     };
     let is_ours =
         |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|text| text.contains(&cgroup));
+
     pids.filter(is_its).filter(is_ours).collect()
 }
 

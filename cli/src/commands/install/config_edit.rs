@@ -47,10 +47,12 @@ fn set(lines: &mut Vec<String>, key: &str, value: &Value) {
     let Some(start) = config_file::line_of(&lines.join("\n"), key).map(|number| number - 1) else {
         return lines.push(line(key, value));
     };
+
     let is_comment = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     let block = lines[start + 1..].iter().take_while(|line| is_comment(line) || line.starts_with([' ', '-', ']']));
     let last = block.enumerate().filter(|(_, line)| !is_comment(line)).last();
     let end = start + 1 + last.map_or(0, |(index, _)| index + 1);
+
     let commented = lines[start..end].iter().filter(|line| line.contains('#'));
     let kept: Vec<_> =
         commented.map(|line| if is_comment(line) { line.clone() } else { format!("# {line}") }).collect();

@@ -164,6 +164,7 @@ fn check_token(settings: &Settings) -> anyhow::Result<()> {
     let is_new = Role::of_data(&settings.data_dir()) != Some(role);
     let joins = role == Role::Agent || settings.keys.contains_key("join");
     let create = if role == Role::Server { "skiff token create --server" } else { "skiff token create" };
+
     match settings.get("token").map(|token| token.parse::<Token>()).transpose().context("--token")? {
         None if is_new && joins => bail!("joining a cluster needs --token; run `{create}` on a server"),
         Some(_) if is_new && !joins => bail!("--token needs --join; without it, the server would create a new cluster"),

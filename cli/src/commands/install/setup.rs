@@ -174,6 +174,7 @@ fn print_plan(plan: &Plan, changes: &[String]) {
     if changes.is_empty() {
         outln!("nothing would change");
     }
+
     let mut keys = plan.settings.keys.clone();
     keys.entry("data-dir").or_insert(DEFAULT_DATA_DIR.into());
     outln!("settings:");
@@ -245,6 +246,7 @@ fn set_file(path: &Path, content: Option<&[u8]>, mode: u32) -> anyhow::Result<()
 fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> anyhow::Result<()> {
     let dir = path.parent().unwrap_or(path);
     let unfinished = systemd::unfinished(path);
+
     let attempt = || {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;

@@ -287,6 +287,7 @@ fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
 
 fn report(data: &[Data], has_local_cluster: bool) {
     outln!("uninstalled Skiff");
+
     let settings = super::mounts::entries("/etc/skiff".as_ref());
     for path in data.iter().flat_map(Data::leftovers).chain(settings) {
         outln!("kept {}", path.display());
@@ -294,6 +295,7 @@ fn report(data: &[Data], has_local_cluster: bool) {
     for data in data.iter().filter(|data| data.dir != Path::new(DEFAULT_DATA_DIR) && !data.volumes().is_empty()) {
         outln!("to delete the volumes later, run `skiff uninstall --purge --data-dir {}`", data.dir.display());
     }
+
     if has_local_cluster && Path::new(BINARY).exists() {
         outln!("kept {BINARY} for the local cluster that is running; after `skiff down`, run this command again");
     }

@@ -397,10 +397,12 @@ fn applied_parts(object: &Value, document: &Value, manager: &str) -> Vec<Value> 
     let wanted = &document["metadata"];
     let content = object.as_object().into_iter().flatten();
     let content = content.filter(|(key, _)| *key != "metadata" && (*key != "status" || document.get(key).is_some()));
+
     let named = wanted.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {
         Some(map) => map.keys().map(|name| &metadata[key][name]).collect(),
         None => vec![&metadata[key]],
     });
+
     // Fields removed from the document show up in the manager's managedFields.
     let owned = metadata["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
     content.map(|(_, value)| value).chain(named).chain(owned).cloned().collect()

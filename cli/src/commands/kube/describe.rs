@@ -71,6 +71,7 @@ async fn text(api: &Api, resource: &Resource, object: &Value) -> anyhow::Result<
         "Secret" => pages::secret(&mut page, object),
         _ => page.rest(object),
     }
+
     page.events(&events_of(api, object).await?);
     Ok(page.text())
 }

@@ -57,10 +57,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
     let references = resolve(&discovery, &options.resources)?;
+
     if options.watch || options.watch_only {
         let [wanted] = references.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
         return watch(&api, &options, wanted).await;
     }
+
     match &options.output {
         OutputFormat::TablePrinter { .. } => tables(&api, &options, &references).await,
         _ => objects(&api, &options, &references).await,
@@ -155,9 +157,10 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
 
     if !has_printed && !is_any_missing && !options.ignore_not_found {
         let is_namespaced = references.iter().any(|(resource, _)| resource.namespaced) && !options.all_namespaces;
-        match is_namespaced {
-            true => eprintln!("No resources found in {} namespace.", api.namespace),
-            false => eprintln!("No resources found"),
+        if is_namespaced {
+            eprintln!("No resources found in {} namespace.", api.namespace);
+        } else {
+            eprintln!("No resources found");
         }
     }
     Ok(if is_any_missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })

@@ -113,6 +113,7 @@ impl TablePrinter {
         if self.options.namespaces {
             cells.push(metadata["namespace"].as_str().unwrap_or_default().to_owned());
         }
+
         for (position, &index) in self.shown.iter().enumerate() {
             let cell = match &row["cells"][index] {
                 Value::String(text) => text.lines().next().unwrap_or_default().to_owned(),
@@ -121,6 +122,7 @@ impl TablePrinter {
             };
             cells.push(if position == 0 { format!("{}{cell}", self.options.prefix) } else { cell });
         }
+
         if self.options.labels {
             cells.push(labels(&metadata["labels"]));
         }

@@ -59,12 +59,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let target = Arc::new(Target::find(&options).await?);
     let interrupted = interrupted()?;
     let forwarder = Arc::new(Forwarder { options, target: Mutex::new(target.clone()) });
+
     for (index, (local, remote)) in target.ports.iter().enumerate() {
         for listener in listen(&forwarder.options.address, *local).await? {
             outln!("Forwarding from {} -> {remote}", listener.local_addr()?);
             tokio::spawn(forwarder.clone().accept(listener, index));
         }
     }
+
     interrupted.await;
     Ok(ExitCode::SUCCESS)
 }

@@ -141,6 +141,7 @@ fn split_words(text: &str) -> Vec<String> {
             _ => word.get_or_insert_default().push(character),
         }
     }
+
     words.extend(word);
     words
 }

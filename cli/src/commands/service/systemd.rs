@@ -78,6 +78,7 @@ impl Unit {
         if !is_booted() {
             return Ok(Unit::default());
         }
+
         let shown =
             systemctl(&["show", name, "--property=ActiveState,SubState,UnitFileState,MainPID,NeedDaemonReload"])?;
         let get = |key: &str| shown.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).unwrap_or("");

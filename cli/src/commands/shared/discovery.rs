@@ -112,6 +112,7 @@ impl Discovery {
     pub fn find(&self, word: &str) -> anyhow::Result<&Resource> {
         let lower = word.to_lowercase();
         let (name, rest) = lower.split_once('.').unwrap_or((&lower, ""));
+
         let means = |resource: &&Resource| {
             let versioned = if resource.group.is_empty() {
                 resource.version.clone()
@@ -124,6 +125,7 @@ impl Discovery {
                 || resource.short_names.iter().any(|short_name| short_name == name);
             has_name && (rest.is_empty() || resource.group == rest || versioned == rest)
         };
+
         let found = self.resources.iter().find(means);
         found.ok_or_else(|| anyhow!("the server doesn't have a resource type {word:?}"))
     }

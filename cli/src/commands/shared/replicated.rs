@@ -72,6 +72,7 @@ pub fn check_fits(volume: &MovedVolume, bytes: u64) -> anyhow::Result<()> {
     // The file system needs some space itself.
     let suggested_mib = (bytes + bytes / 4).div_ceil(1 << 20) + 64;
     let patch = json!({"spec": {"resources": {"requests": {"storage": format!("{suggested_mib}Mi")}}}});
+
     ensure!(
         bytes < volume.size_bytes(),
         "the data of {volume} ({}) does not fit into the {} of its claim; enlarge that first with `kubectl patch pvc {} \

@@ -74,6 +74,7 @@ impl WhatIf {
                 what_if.pods.insert(key, object);
             }
         }
+
         what_if.scheduler.reset(&what_if.view);
         Ok(what_if)
     }

@@ -22,9 +22,10 @@ pub struct MemberArgs {
 
 impl MemberArgs {
     fn url(&self) -> anyhow::Result<String> {
-        match self.endpoint.starts_with("https://") {
-            true => Ok(self.endpoint.clone()),
-            false => Ok(format!("http://{}", address(&self.endpoint)?)),
+        if self.endpoint.starts_with("https://") {
+            Ok(self.endpoint.clone())
+        } else {
+            Ok(format!("http://{}", address(&self.endpoint)?))
         }
     }
 
@@ -42,6 +43,7 @@ impl MemberArgs {
             }
             endpoint = endpoint.tls_config(tls)?;
         }
+
         endpoint.connect().await.with_context(|| format!("connecting to {url}"))
     }
 

@@ -157,6 +157,7 @@ fn from(rest: &str, escape: char) -> ParseResult<Kind> {
             _ => return Err(unknown("FROM", &name, "--platform")),
         }
     }
+
     let words = split(rest, escape);
     let name = match words.as_slice() {
         [_] => None,
@@ -172,6 +173,7 @@ fn stage_name(name: &str) -> ParseResult<String> {
         && name
             .chars()
             .all(|character| character.is_ascii_lowercase() || character.is_ascii_digit() || "-_.".contains(character));
+
     if fits {
         return Ok(name);
     }
@@ -202,6 +204,7 @@ fn pairs(instruction: &str, rest: &str, escape: char) -> ParseResult<Vec<(String
         }
         return Ok(vec![(name.to_owned(), value.to_owned())]);
     }
+
     let pair = |word: &String| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err(format!("{word:?} is not NAME=VALUE; put a value with spaces in quotes")),

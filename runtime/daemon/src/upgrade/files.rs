@@ -84,6 +84,7 @@ impl Files {
             File::open(&partial)?.sync_all()?;
             fs::rename(partial, retained)?;
         }
+
         fs::write(self.predecessor(sha256), running_digest)?;
         let _ = fs::remove_file(self.failure());
         let _ = fs::remove_file(self.trial());

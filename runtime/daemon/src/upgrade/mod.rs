@@ -102,6 +102,7 @@ fn running_sha256() -> std::io::Result<&'static str> {
     if let Some(known) = SHA256.get() {
         return Ok(known);
     }
+
     let mut file = std::fs::File::open(RUNNING)?;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
@@ -130,9 +131,11 @@ fn blocker(files: &Files) -> Option<String> {
 async fn start_trial(files: &Files, running_digest: &str, sha256: &str, timeout_seconds: u32) -> anyhow::Result<()> {
     ensure!(files.binary(sha256)?.exists(), "the binary {sha256} is not staged");
     let lock = files.lock().await?;
+
     files.prepare_trial(running_digest, sha256).with_context(|| format!("writing to {}", files.dir.display()))?;
     watchdog::spawn(lock, timeout_seconds).await?;
     tracing::info!(sha256, timeout_seconds, "upgrade: restarting with another binary, on trial");
+
     let trial = files.trial();
     tokio::spawn(async move {
         tokio::time::sleep(RESTART_DELAY).await;

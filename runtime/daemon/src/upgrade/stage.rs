@@ -23,6 +23,7 @@ pub async fn receive<B: AsRef<[u8]>, E: std::fmt::Display>(
     let path = files.binary(sha256)?;
     std::fs::create_dir_all(&files.dir).with_context(|| format!("creating {}", files.dir.display()))?;
     let _lock = files.lock().await?;
+
     let stored = async {
         let actual = write(&partial, body).await.with_context(|| format!("writing {}", partial.display()))?;
         ensure!(actual == sha256, "the file arrived with the SHA-256 {actual} instead of {sha256}; try again");
@@ -40,11 +41,13 @@ async fn write<B: AsRef<[u8]>, E: std::fmt::Display>(
     let file = tokio::fs::File::create(path).await?;
     let mut file = tokio::io::BufWriter::with_capacity(1 << 20, file);
     let mut hash = Sha256::new();
+
     while let Some(chunk) = timeout(STALL_TIMEOUT, body.next()).await.context("the transfer stalled")? {
         let chunk = chunk.map_err(|error| anyhow!("the transfer failed: {error}"))?;
         hash.update(&chunk);
         file.write_all(chunk.as_ref()).await?;
     }
+
     file.flush().await?;
     file.get_ref().set_permissions(std::fs::Permissions::from_mode(0o755)).await?;
     file.get_ref().sync_all().await?;
@@ -65,6 +68,7 @@ async fn check(path: &Path) -> anyhow::Result<()> {
 async fn run(path: &Path, arguments: &[&str]) -> anyhow::Result<Output> {
     let mut command = tokio::process::Command::new(path);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+
     let output = async {
         loop {
             match command.output().await {

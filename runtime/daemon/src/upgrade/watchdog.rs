@@ -61,9 +61,10 @@ fn run(pid: Pid, timeout: Duration, service: &[OsString]) -> anyhow::Result<()> 
         return Ok(());
     }
 
-    let reason = match has_exited() {
-        true => "the new binary exited".to_owned(),
-        false => format!("the new binary was not confirmed as healthy within {} s", timeout.as_secs()),
+    let reason = if has_exited() {
+        "the new binary exited".to_owned()
+    } else {
+        format!("the new binary was not confirmed as healthy within {} s", timeout.as_secs())
     };
     tracing::warn!("upgrade: {reason}; returning to {}", files.installed.display());
     let _ = std::fs::write(files.failure(), reason);

@@ -158,6 +158,7 @@ impl ImageStore {
         let path = self.blob_path(&layer.blob);
         let file = fs::File::open(&path).context(on("read", &path))?;
         let size = file.metadata().context(on("read", &path))?.len();
+
         let mut head = Vec::new();
         file.take(4).read_to_end(&mut head).context(on("read", &path))?;
         let compression = match head.as_slice() {
@@ -165,6 +166,7 @@ impl ImageStore {
             [0x28, 0xb5, 0x2f, 0xfd] => "+zstd",
             _ => "",
         };
+
         Ok(Descriptor {
             media_type: format!("{LAYER_TYPE}{compression}"),
             digest: layer.blob.to_string(),

@@ -60,6 +60,7 @@ fn system_dirs() -> Vec<PathBuf> {
         let text = fs::read_to_string(file.path()).unwrap_or_default();
         dirs.extend(text.lines().map(str::trim).filter(|line| line.starts_with('/')).map(PathBuf::from));
     }
+
     let machine = format!("{}-linux-gnu", std::env::consts::ARCH);
     for base in ["/lib", "/usr/lib"] {
         dirs.push(Path::new(base).join(&machine));

@@ -91,6 +91,7 @@ impl<R: Read> Read for OutlineReader<'_, R> {
 pub fn rebuild_tar(outline: &Path, layer: &Path, to: &mut impl Write) -> io::Result<()> {
     let mut records = BufReader::new(GzDecoder::new(File::open(outline)?));
     let root = File::open(layer)?;
+
     while !records.fill_buf()?.is_empty() {
         let path_bytes = number(&mut records)?;
         let bytes = number(&mut records)?;

@@ -45,6 +45,7 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + '
             count => have += count,
         }
     }
+
     let stream = io::Cursor::new(head[..have].to_vec()).chain(source);
     if head[..2] == [0x1f, 0x8b] {
         return Ok(Box::new(flate2::read::MultiGzDecoder::new(stream)));
@@ -133,6 +134,7 @@ impl Tree<'_> {
         {
             return Ok(fd.clone());
         }
+
         let fd = Rc::new(match self.layer {
             Some(_) => implicit_dirs::create(&self.root, path)?,
             None => sys::create_in_root(self.root.as_raw_fd(), path, EntryKind::Dir)?,
@@ -310,10 +312,12 @@ impl Metadata {
     fn apply(&self, parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
         let (uid, gid) = self.owner;
         fchownat(parent, at, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+
         for (attribute, value) in &self.attributes {
             // Best effort: a file system may lack them, and only security.capability matters to many.
             let _ = set_attribute(parent, at, attribute, value);
         }
+
         if self.kind != EntryType::Symlink {
             // After chown, which clears set-user-ID bits.
             fchmodat(parent, at, self.mode, FchmodatFlags::FollowSymlink)?;

@@ -53,11 +53,10 @@ impl Complaint {
 
 fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<String> {
     let Attempt { registry, with_password, pushing } = attempt;
-    let authenticate = match pushing {
-        true => format!("add a password for {registry} to Docker's config.json"),
-        false => format!(
-            "provide a password for {registry} (for a pod: imagePullSecrets; for a command: Docker's config.json)"
-        ),
+    let authenticate = if pushing {
+        format!("add a password for {registry} to Docker's config.json")
+    } else {
+        format!("provide a password for {registry} (for a pod: imagePullSecrets; for a command: Docker's config.json)")
     };
     let mirror = format!("configure a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
     let complaint = Complaint::parse(status, cause);

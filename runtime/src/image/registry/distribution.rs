@@ -148,10 +148,11 @@ impl Repository {
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
         };
-        let client = match at.ca_certs.is_empty() {
+        let client = if at.ca_certs.is_empty() {
             // The default fails on a machine without CA certificates, which a registry without TLS does not need.
-            true => builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
-            false => builder().tls_backend_preconfigured(client_config(&at.ca_certs)?).build()?,
+            builder().build().or_else(|_| builder().tls_certs_only([]).build())?
+        } else {
+            builder().tls_backend_preconfigured(client_config(&at.ca_certs)?).build()?
         };
 
         Ok(Repository {
@@ -487,6 +488,7 @@ async fn read(mut response: Response, limit: usize, subject: &'static str) -> Re
     if response.content_length().is_some_and(|length| length > limit as u64) {
         return Err(RegistryError::TooLong(limit, subject));
     }
+
     let mut body = Vec::new();
     while let Some(piece) = response.chunk().await? {
         if body.len() + piece.len() > limit {

@@ -87,6 +87,7 @@ impl Body<'_> {
         let Ok(Ok(Some(piece))) = timeout_at(connection.due.1, connection.response.chunk()).await else {
             return Err(RegistryError::Interrupted(self.have, self.size));
         };
+
         let known = (self.have - connection.at).min(piece.len() as u64);
         connection.at += piece.len() as u64;
         if connection.at > self.size {
@@ -95,6 +96,7 @@ impl Body<'_> {
         if connection.at >= connection.due.0 {
             connection.due = due(connection.at);
         }
+
         to.extend_from_slice(&piece[known as usize..]);
         self.have = self.have.max(connection.at);
         Ok(())

@@ -94,6 +94,7 @@ impl Fetch<'_> {
         let mut digest = self.name.digest.clone();
         let is_cached = self.store.resolve(&self.name.to_string()).is_some();
         let mut root = None;
+
         for _ in 0..=NESTING_MAX {
             let (text, manifest) = self.manifest(repository, digest.as_ref(), is_cached).await?;
             let root = root.get_or_insert_with(|| Digest::of(&text));
@@ -105,6 +106,7 @@ impl Fetch<'_> {
             // Kept until the next garbage collection, so that the next pull needs only HEAD requests.
             self.store.put_blob(&text[..], None)?;
         }
+
         Err(RegistryError::UnsupportedManifest(format!("indexes nested more than {NESTING_MAX} deep")))
     }
 
@@ -121,6 +123,7 @@ impl Fetch<'_> {
             Some(text) => text,
             None => repository.manifest(reference, &ACCEPTED, DOCUMENT_BYTES_MAX as usize).await?,
         };
+
         if let Some(expected) = digest {
             Digest::of(&text).verify(expected, "the registry's manifest")?;
         }
@@ -196,6 +199,7 @@ fn configuration(manifest: &Manifest) -> Result<&Descriptor, String> {
     let config = manifest.config.as_ref().filter(|_| manifest.manifests.is_empty());
     let config =
         config.ok_or("no configuration (Docker schema 1 is not supported: push the image again with a newer tool)")?;
+
     if manifest.layers.len() > LAYERS_MAX {
         return Err(format!("{} layers, more than the limit of {LAYERS_MAX}", manifest.layers.len()));
     }

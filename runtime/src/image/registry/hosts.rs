@@ -145,6 +145,7 @@ fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, S
             ca_certs: Vec::new(),
         })
     };
+
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     // Omits the line itself, which may contain a password, because this error appears in pod events.
     let wrong = |number: usize| format!("line {number} must be https://HOST[:PORT][/PREFIX], or the same with http");

@@ -368,6 +368,7 @@ impl ImageStore {
             let reason = format!("it has {size} bytes, more than {DOCUMENT_BYTES_MAX}");
             return Err(Error::Format { what: format!("the document {digest}"), reason });
         }
+
         let bytes = fs::read(&path).context(on("read", &path))?;
         let actual = Digest::of(&bytes);
         if actual != *digest {
@@ -550,6 +551,7 @@ impl ImageStore {
     pub(in crate::image) fn collect_all_except(&self, is_kept: impl Fn(&str) -> bool) -> Result<GcStats> {
         let dir = &self.inner.dir;
         let _lock = lock_dir(dir).context(on("lock", dir))?;
+
         let mut freed = GcStats::default();
         {
             let mut state = self.state();
@@ -562,6 +564,7 @@ impl ImageStore {
                 state.file.save(dir)?;
             }
         }
+
         self.clear(&self.layers_dir(), |_| false, &mut freed)?;
         self.clear(&dir.join("blobs/sha256"), is_kept, &mut freed)?;
         Ok(freed)

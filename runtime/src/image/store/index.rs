@@ -77,10 +77,11 @@ impl ImageRecord {
     /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
     pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
         let family = name.family();
-        match self.families().any(|known| known == family) {
-            true => self.is_open_in(&family, credentials),
+        if self.families().any(|known| known == family) {
+            self.is_open_in(&family, credentials)
+        } else {
             // It was found by its id.
-            false => self.is_open(credentials),
+            self.is_open(credentials)
         }
     }
 
@@ -221,12 +222,14 @@ impl IndexFile {
         if stamp == self.stamp {
             return Ok(());
         }
+
         self.index = match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text)
                 .map_err(|error| Error::Format { what: file.display().to_string(), reason: error.to_string() })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(error) => return Err(error).context(on("read", &file)),
         };
+
         let with_guard = self.index.images.len();
         self.index.images.retain(|image| image.foreign.as_deref() != Some(GUARD));
         self.is_guarded = self.index.images.len() < with_guard;
@@ -239,6 +242,7 @@ impl IndexFile {
         let file = dir.join("images.json");
         let temporary = dir.join("images.json.new");
         let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;
+
         let write = || {
             let mut handle = fs::File::create(&temporary)?;
             handle.write_all(&text)?;
@@ -246,6 +250,7 @@ impl IndexFile {
             fs::rename(&temporary, &file)
         };
         write().context(on("write", &file))?;
+
         self.stamp = stamp(&file);
         self.is_guarded = true;
         Ok(())

@@ -186,6 +186,7 @@ impl ImageStore {
             Some(manifest) => self.content(manifest)?.blobs.into_iter().next(),
             None => None,
         };
+
         let created = config.as_ref().and_then(|config| self.document::<ConfigBlob>(config).ok());
         let size_bytes = self.closure(root)?.iter().filter_map(|digest| self.blob_bytes(digest)).sum();
         Ok(ImageSummary {

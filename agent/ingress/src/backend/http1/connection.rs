@@ -95,6 +95,7 @@ impl IdleConnections {
         }
         state.watcher = Some(Waker::noop().clone());
         drop(state);
+
         let idle = Arc::downgrade(self);
         tokio::spawn(poll_fn(move |cx| {
             let Some(idle) = idle.upgrade() else { return Poll::Ready(()) };

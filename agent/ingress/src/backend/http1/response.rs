@@ -148,6 +148,7 @@ impl FramingHeaders {
             (Some(false), _) | (None, None) => Decoder::UntilClose,
             (None, Some(length)) => Decoder::Length(length.ok_or_else(|| invalid("invalid Content-Length"))?),
         };
+
         let is_persistent = !self.has_close && (is_http11 || self.has_keep_alive);
         let is_ambiguous = self.is_chunked.is_some() && self.length.is_some();
         let is_reusable = is_persistent && !is_tunnel && !is_ambiguous && decoder != Decoder::UntilClose;

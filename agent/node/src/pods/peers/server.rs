@@ -76,6 +76,7 @@ impl LayerServer {
             anyhow::Ok((stream, layer, turn))
         };
         let (stream, layer, _turn) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+
         let store = self.store.clone();
         let mut to = BlockingWriter(stream);
         let BlockingWriter(mut stream) =
@@ -87,11 +88,13 @@ impl LayerServer {
     async fn read_request(&self, tcp: TcpStream) -> anyhow::Result<(TlsStream<TcpStream>, String)> {
         tcp.set_nodelay(true)?;
         let mut stream = self.tls.accept(tcp).await?;
+
         let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let key =
             shown.and_then(|der| skiff_identity::certificate_key_hash(der)).context("the peer sent no certificate")?;
         let tables = self.link.tables().borrow().clone();
         ensure!(tables.nodes.values().any(|node| key_of(node) == Some(&key)), "the peer's key belongs to no node");
+
         let mut requested = [0; 32];
         let store = self.store.clone();
         stream.read_exact(&mut requested).await?;

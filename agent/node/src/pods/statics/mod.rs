@@ -133,6 +133,7 @@ impl StaticPods {
         let looked =
             skiff_daemon::supervise::catch_panic("static pods", &self.node, || state.files.scan(&dirs, &self.node));
         let Ok((pods, problems)) = looked else { return };
+
         self.report_problems(&mut state.problems, problems);
         if state.pods != pods {
             state.statuses.retain(|uid, _| pods.values().any(|pod| local_uid(pod) == uid));
@@ -149,11 +150,13 @@ impl StaticPods {
         for (key, pod) in state.pods.keys().zip(state.pods.values()) {
             level.pods.insert(key.clone(), pod.clone());
         }
+
         self.level.send_if_modified(|before| {
             let concerns = level.affects_pods(before);
             *before = Arc::new(level);
             concerns
         });
+
         self.report_statuses(state);
         if state.stale().chain(state.unmirrored()).next().is_some() {
             self.out_of_sync.notify_one();

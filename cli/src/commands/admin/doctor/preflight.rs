@@ -50,9 +50,12 @@ pub fn run(options: &Options, report: &mut DoctorReport) -> String {
 pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
     let dir = options.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let is_root = nix::unistd::geteuid().is_root();
-    let mut check = |subject: &str, faults: Vec<String>| match faults.is_empty() {
-        true => report.passed.push(subject.to_owned()),
-        false => report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}"))),
+    let mut check = |subject: &str, faults: Vec<String>| {
+        if faults.is_empty() {
+            report.passed.push(subject.to_owned());
+        } else {
+            report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}")));
+        }
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
 

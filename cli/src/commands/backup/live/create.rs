@@ -38,9 +38,10 @@ pub async fn create_rest(api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
     let mut failures = Vec::new();
 
     for saved in &plan.missing {
-        let found = match saved.is_claim() || saved.is_namespace_setup() {
-            true => api.get(&saved.path()).await,
-            false => create(api, saved, saved.to_create()).await,
+        let found = if saved.is_claim() || saved.is_namespace_setup() {
+            api.get(&saved.path()).await
+        } else {
+            create(api, saved, saved.to_create()).await
         };
         match found {
             Ok(object) => {

@@ -66,15 +66,17 @@ impl Restore {
 
 impl std::fmt::Display for Restore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let place = match (self.is_replicated(), self.copy.is_replicated()) {
+        let destination = match (self.is_replicated(), self.copy.is_replicated()) {
             (true, _) => "on replicated storage, through",
             (false, true) => "as a local-path volume on",
             (false, false) => "on",
         };
-        write!(f, "restore the data of {} {place} node {}", self.volume, self.node)?;
+
+        write!(f, "restore the data of {} {destination} node {}", self.volume, self.node)?;
         if let Some(snapshot) = &self.copy.snapshot {
             write!(f, ": {} in {}", binary_bytes(snapshot.bytes), skiff_types::plural::count(snapshot.files, "file"))?;
         }
+
         match &self.lost_node {
             Some(lost) => write!(f, "; its pods on node {lost} are deleted, and the data there is no longer used"),
             None if matches!(self.target, Target::DirectoryForImage) => {

@@ -34,6 +34,7 @@ fn title(field: &str) -> String {
     if !field.chars().all(|character| character.is_ascii_alphanumeric()) {
         return field.to_owned();
     }
+
     let mut out = String::new();
     for (index, character) in field.char_indices() {
         if index == 0 {
@@ -72,6 +73,7 @@ impl Page {
             .flatten()
             .map(|(key, value)| format!("{key}={}", format_value(value)))
             .collect();
+
         let mut pairs = pairs.iter();
         self.line(depth, name, pairs.next().map_or("<none>", String::as_str));
         for pair in pairs {

@@ -35,9 +35,11 @@ impl ThreeMemberCluster {
             member.clear();
             servers.push(member.launch()?);
         }
+
         for server in &mut servers {
             server.wait_until_it_listens()?;
         }
+
         let trio = ThreeMemberCluster { servers };
         trio.settle()?;
         Ok(trio)

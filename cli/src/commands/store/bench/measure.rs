@@ -99,6 +99,7 @@ impl LoadResult {
         let times = |numerator: f64, denominator: f64| {
             if denominator > 0.0 { format!("{:.2}x", numerator / denominator) } else { "-".into() }
         };
+
         let cpu = match (self.cpu_us, other.cpu_us) {
             (Some(numerator), Some(denominator)) => times(numerator, denominator),
             _ => "-".into(),
@@ -106,6 +107,7 @@ impl LoadResult {
         let per_second = times(self.per_second, other.per_second);
         let p50 = times(self.p50_us as f64, other.p50_us as f64);
         let p99 = times(self.p99_us as f64, other.p99_us as f64);
+
         format!("{:8} {:20} {per_second:>9} {p50:>10} {p99:>10} {cpu:>18}", "ratio", self.name)
     }
 }

@@ -199,6 +199,7 @@ fn trios(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
         .iter()
         .map(|make| ThreeMemberCluster::start(make, dir))
         .collect::<anyhow::Result<Vec<_>>>()?;
+
     println!("{}", LoadResult::HEADER);
     for clients in [1, 64, 256] {
         let time = Duration::from_secs(args.seconds);

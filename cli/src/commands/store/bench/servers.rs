@@ -51,6 +51,7 @@ pub fn members(server_kind: &ServerKind, count: usize, under: &Path) -> anyhow::
     let ports: Vec<_> = (0..count).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
     let name = |i: usize| format!("m{i}");
     let cluster: Vec<_> = ports.iter().enumerate().map(|(i, (_, peer))| (name(i), *peer)).collect();
+
     let member = |(i, (client, peer)): (usize, &(u16, u16))| Member {
         server_kind: server_kind.clone(),
         name: name(i),

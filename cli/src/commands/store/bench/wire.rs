@@ -192,6 +192,7 @@ impl Connection {
                 Err(error) => return Err(error).context("sending to the server"),
             }
         }
+
         self.out.drain(..written);
         Ok(())
     }

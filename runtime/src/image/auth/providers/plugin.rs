@@ -42,14 +42,16 @@ impl Plugin {
         if let Some(response) = cache.iter().find(|response| response.applies_to(image)) {
             return Ok(response.credentials(image));
         }
+
         let version = &self.provider.api_version;
         let request =
             serde_json::json!({"apiVersion": version, "kind": "CredentialProviderRequest", "image": image.family()});
         let text = self.run(&format!("{request}\n")).await.map_err(|error| error.to_string())?;
         let response = CachedResponse::read(&text, version, image, now, self.provider.default_ttl())?;
-        let found = response.credentials(image);
+
+        let credentials = response.credentials(image);
         cache.push(response);
-        Ok(found)
+        Ok(credentials)
     }
 
     async fn run(&self, request: &str) -> io::Result<Vec<u8>> {
@@ -80,8 +82,8 @@ impl Plugin {
 async fn output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     pipe.ok_or(io::ErrorKind::BrokenPipe)?.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut text).await?;
-    match text.len() as u64 > OUTPUT_BYTES_MAX {
-        true => Err(io::Error::other(format!("its output exceeds {OUTPUT_BYTES_MAX} bytes"))),
-        false => Ok(text),
+    if text.len() as u64 > OUTPUT_BYTES_MAX {
+        return Err(io::Error::other(format!("its output exceeds {OUTPUT_BYTES_MAX} bytes")));
     }
+    Ok(text)
 }
