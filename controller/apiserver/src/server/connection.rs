@@ -99,7 +99,7 @@ async fn first_request_timeout(wait: Duration, has_request: &AtomicBool) {
 }
 
 impl ApiServer {
-    /// Performs the TLS handshake and serves the connection. `pass` holds its slot in the connection limit.
+    /// Performs the TLS handshake and serves the connection. `permit` holds its slot in the connection limit.
     pub(crate) async fn accept_connection(
         &self,
         stream: tokio::net::TcpStream,
