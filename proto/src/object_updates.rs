@@ -59,6 +59,7 @@ pub fn messages(revision: u64, objects: &[Arc<Encoded>], complete: bool, chunked
             last.objects.push(object.wire.clone());
         }
     }
+
     let last = batches.len() - 1;
     for message in &mut batches[..last] {
         message.more = true;

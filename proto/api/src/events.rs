@@ -92,9 +92,9 @@ pub(crate) fn field(object: &Value, field: &str) -> String {
     }
 }
 
-fn either(obj: &Value, path: &[&str], other_path: &[&str]) -> String {
-    let found = meta::str_at(obj, path);
-    if found.is_empty() { meta::str_at(obj, other_path).to_string() } else { found.to_string() }
+fn either(object: &Value, path: &[&str], other_path: &[&str]) -> String {
+    let found = meta::str_at(object, path);
+    if found.is_empty() { meta::str_at(object, other_path).to_string() } else { found.to_string() }
 }
 
 fn reporter(event: &Value) -> String {
@@ -117,30 +117,30 @@ pub(crate) fn columns() -> Vec<Column> {
     ])
 }
 
-pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
+pub(crate) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     // The event may be stored in either form.
     let either = |preferred: &[&str], fallback: &[&str]| {
-        let found = meta::str_at(obj, preferred);
-        if found.is_empty() { meta::str_at(obj, fallback) } else { found }.to_string()
+        let found = meta::str_at(object, preferred);
+        if found.is_empty() { meta::str_at(object, fallback) } else { found }.to_string()
     };
-    let age_at = |path: &[&str]| since(obj, path, now);
+    let age_at = |path: &[&str]| since(object, path, now);
     let first_age = |old: &str, new: &str| {
-        [old, new].into_iter().find(|key| meta::time_at(obj, &[key]).is_some()).map(|key| age_at(&[key]))
+        [old, new].into_iter().find(|key| meta::time_at(object, &[key]).is_some()).map(|key| age_at(&[key]))
     };
 
     let first_seen = first_age("firstTimestamp", "deprecatedFirstTimestamp").unwrap_or_else(|| age_at(&["eventTime"]));
     let mut last_seen = first_age("lastTimestamp", "deprecatedLastTimestamp").unwrap_or_else(|| first_seen.clone());
-    let mut count = number(obj, &["count"]).max(number(obj, &["deprecatedCount"]));
-    if obj.get("series").is_some_and(Value::is_object) {
+    let mut count = number(object, &["count"]).max(number(object, &["deprecatedCount"]));
+    if object.get("series").is_some_and(Value::is_object) {
         last_seen = age_at(&["series", "lastObservedTime"]);
-        count = number(obj, &["series", "count"]);
+        count = number(object, &["series", "count"]);
     } else if count == 0 {
         // An `events.k8s.io` event without a count happened once.
         count = 1;
     }
 
-    let reference = if obj.get("regarding").is_some() { "regarding" } else { "involvedObject" };
-    let reference_field = |key: &str| meta::str_at(obj, &[reference, key]);
+    let reference = if object.get("regarding").is_some() { "regarding" } else { "involvedObject" };
+    let reference_field = |key: &str| meta::str_at(object, &[reference, key]);
     let target = if reference_field("name").is_empty() {
         reference_field("kind").to_lowercase()
     } else {
@@ -151,20 +151,20 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
     let component =
         if component.is_empty() { either(&["reportingComponent"], &["reportingController"]) } else { component };
     let host = either(&["source", "host"], &["deprecatedSource", "host"]);
-    let host = if host.is_empty() { meta::str_at(obj, &["reportingInstance"]).to_string() } else { host };
+    let host = if host.is_empty() { meta::str_at(object, &["reportingInstance"]).to_string() } else { host };
     let source = if host.is_empty() { component } else { format!("{component}, {host}") };
 
     vec![
         last_seen.into(),
-        text(obj, &["type"]),
-        text(obj, &["reason"]),
+        text(object, &["type"]),
+        text(object, &["reason"]),
         target.into(),
         reference_field("fieldPath").into(),
         source.into(),
         either(&["message"], &["note"]).trim().into(),
         first_seen.into(),
         count.into(),
-        meta::name(obj).into(),
+        meta::name(object).into(),
     ]
 }
 

@@ -63,8 +63,8 @@ impl FieldSelector {
         self.terms.iter().find(|term| term.field == field && !term.negated).map(|term| term.value.as_str())
     }
 
-    pub fn matches(&self, kind: &Kind, obj: &Value) -> bool {
-        self.terms.iter().all(|term| (field_of(kind, obj, &term.field) == term.value) != term.negated)
+    pub fn matches(&self, kind: &Kind, object: &Value) -> bool {
+        self.terms.iter().all(|term| (field_of(kind, object, &term.field) == term.value) != term.negated)
     }
 }
 
@@ -82,6 +82,7 @@ fn split(text: &str) -> Vec<String> {
             last.push(character);
         }
     }
+
     parts.retain(|part| !part.is_empty());
     parts
 }
@@ -146,11 +147,11 @@ pub fn of_kind(kind: &Kind) -> Vec<&str> {
 }
 
 /// The value of a selectable field, as text.
-pub fn field_of(kind: &Kind, obj: &Value, field: &str) -> String {
+pub fn field_of(kind: &Kind, object: &Value, field: &str) -> String {
     match field {
-        "metadata.name" => meta::name(obj).to_string(),
-        "metadata.namespace" => meta::namespace(obj).to_string(),
-        kind_field => kind.rules.field(obj, kind_field),
+        "metadata.name" => meta::name(object).to_string(),
+        "metadata.namespace" => meta::namespace(object).to_string(),
+        kind_field => kind.rules.field(object, kind_field),
     }
 }
 

@@ -187,6 +187,7 @@ fn shape_schema(shape: &Shape) -> Value {
 
 fn list_shape_schema(list: &ListShape) -> Value {
     let mut out = json!({"type": "array", "items": shape_schema(&list.item)});
+
     match &list.ownership {
         ListOwnership::Atomic => out["x-kubernetes-list-type"] = "atomic".into(),
         ListOwnership::Set => out["x-kubernetes-list-type"] = "set".into(),
@@ -195,6 +196,7 @@ fn list_shape_schema(list: &ListShape) -> Value {
             out["x-kubernetes-list-map-keys"] = keys.iter().map(|key| Value::from(key.as_ref())).collect();
         }
     }
+
     match &list.merge {
         ListMerge::Replace => {}
         ListMerge::Union => out["x-kubernetes-patch-strategy"] = "merge".into(),
@@ -203,6 +205,7 @@ fn list_shape_schema(list: &ListShape) -> Value {
             out["x-kubernetes-patch-merge-key"] = key.as_ref().into();
         }
     }
+
     out
 }
 
@@ -292,6 +295,7 @@ fn union_schema(text: &str) -> Value {
         .filter_map(|pair| pair.split_once('='))
         .map(|(key, value)| (key.into(), value.into()))
         .collect();
+
     let mut union = json!({"fields-to-discriminateBy": fields});
     if discriminator != "-" {
         union["discriminator"] = discriminator.into();

@@ -159,16 +159,18 @@ impl Status {
     pub const MODIFIED: &'static str =
         "the object has been modified; please apply your changes to the latest version and try again";
 
-    /// Validation failed. `errs` are in rule order, and duplicate messages are reported once.
-    pub fn invalid(group: &str, kind: &str, name: &str, errs: &[FieldError]) -> Self {
-        let (errs, omitted) = errs.split_at(errs.len().min(CAUSES_MAX));
+    /// Validation failed. `errors` are in rule order, and duplicate messages are reported once.
+    pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
+        let (errors, omitted) = errors.split_at(errors.len().min(CAUSES_MAX));
         let omission = (!omitted.is_empty()).then(|| format!("and {} more", omitted.len()));
-        let causes = errs.iter().map(FieldError::cause).collect();
+
+        let causes = errors.iter().map(FieldError::cause).collect();
         let subject = qualified_name(group, kind);
-        let message = match aggregate(errs.iter().map(|error| error.to_string()).chain(omission)) {
+        let message = match aggregate(errors.iter().map(|error| error.to_string()).chain(omission)) {
             Some(causes) => format!("{subject} \"{name}\" is invalid: {causes}"),
             None => format!("{subject} \"{name}\" is invalid"),
         };
+
         Status::failure(422, "Invalid", message).with_details(Details {
             name: name.into(),
             group: group.into(),
@@ -297,9 +299,9 @@ mod tests {
         check(Status::not_found("", "pods", "a"), 404, "pods \"a\" not found");
         check(Status::already_exists("apps", "deployments", "d"), 409, "deployments.apps \"d\" already exists");
         check(Status::forbidden("", "pods", "", "no"), 403, "pods is forbidden: no");
-        let errs = [FieldError::required("spec.a", ""), FieldError::invalid("spec.b", json!("x"), "bad")];
+        let errors = [FieldError::required("spec.a", ""), FieldError::invalid("spec.b", json!("x"), "bad")];
         check(
-            Status::invalid("apps", "Deployment", "d", &errs),
+            Status::invalid("apps", "Deployment", "d", &errors),
             422,
             "Deployment.apps \"d\" is invalid: [spec.a: Required value, spec.b: Invalid value: \"x\": bad]",
         );

@@ -30,16 +30,16 @@ pub fn of_kind(kind: &Kind) -> Option<&str> {
     kind.rules.deprecation()
 }
 
-fn about(kind: &Kind, obj: &Value) -> Vec<String> {
+fn about(kind: &Kind, object: &Value) -> Vec<String> {
     let mut out = Vec::new();
-    kind.rules.warnings(&mut out, obj);
+    kind.rules.warnings(&mut out, object);
     out
 }
 
-/// Warnings for unimplemented fields in a write of `obj`. `subresource` is empty for the main resource.
-pub fn no_effect_warnings(kind: &Kind, subresource: &str, obj: &Value) -> Vec<String> {
+/// Warnings for unimplemented fields in a write of `object`. `subresource` is empty for the main resource.
+pub fn no_effect_warnings(kind: &Kind, subresource: &str, object: &Value) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    kind.rules.no_effect_warnings(&mut found, subresource, obj);
+    kind.rules.no_effect_warnings(&mut found, subresource, object);
     found.into_iter().map(|text| format!("{PREFIX}{text}")).collect()
 }
 

@@ -73,14 +73,15 @@ impl WebhookEndpoint {
             "" => Vec::new(),
             text => base64::decode(text).ok_or("caBundle is not base64")?,
         };
+
         let service = config.get("service").filter(|service| service.is_object());
-        let mut found = match (service, meta::str_at(config, &["url"])) {
+        let mut endpoint = match (service, meta::str_at(config, &["url"])) {
             (Some(service), _) => WebhookEndpoint::of_service(service),
             (None, "") => return Err("webhook configuration must have either service or URL".into()),
             (None, url) => WebhookEndpoint::of_url(url)?,
         };
-        found.ca_bundle = ca_bundle;
-        Ok(found)
+        endpoint.ca_bundle = ca_bundle;
+        Ok(endpoint)
     }
 
     fn of_service(service: &Value) -> WebhookEndpoint {
@@ -172,6 +173,7 @@ pub fn check_review(review: &Value, api_version: &str, kind: &str) -> Result<(),
     if (found_version, found_kind) == (api_version, kind) {
         return Ok(());
     }
+
     // Go formats a kind without a group with a leading slash.
     let slash = if found_version.contains('/') { "" } else { "/" };
     Err(format!(

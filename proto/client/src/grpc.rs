@@ -83,6 +83,7 @@ pub fn with_dialer<F: Future<Output = std::io::Result<TlsStream>> + Send + 'stat
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let tls = Arc::new(tls);
     let connect = tower::service_fn(move |_: http::Uri| dial(tls.clone()).map_ok(TokioIo::new));
+
     let endpoint = Endpoint::from_static("http://server.skiff.internal")
         .connect_timeout(keep_alive.max(Duration::from_secs(2)))
         .http2_keep_alive_interval(keep_alive)

@@ -64,6 +64,7 @@ pub fn token_secret(token: &Token, lifetime: Option<SignedDuration>) -> skiff_js
     if let Some(lifetime) = lifetime {
         data["expiration"] = encode(&skiff_types::meta::format_time(Timestamp::now() + lifetime)).into();
     }
+
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{}", token.id), "namespace": "kube-system"},

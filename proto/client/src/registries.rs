@@ -84,9 +84,10 @@ impl PullArgs {
 
 /// Rejects a value that could never match an image's registry, which would otherwise be silently ignored.
 fn host(text: &str) -> Result<String, &'static str> {
-    match text.is_empty() || text.contains('/') {
-        true => Err("expected the registry as it appears in image names: HOST or HOST:PORT"),
-        false => Ok(text.to_owned()),
+    if text.is_empty() || text.contains('/') {
+        Err("expected the registry as it appears in image names: HOST or HOST:PORT")
+    } else {
+        Ok(text.to_owned())
     }
 }
 

@@ -149,11 +149,13 @@ impl Api {
     fn new(Selected { context, cluster, user }: Selected) -> anyhow::Result<Api> {
         let server = Server::of(&cluster)?;
         let ca = cluster.pem("certificate-authority")?;
+
         // As in kubectl, credentials are never sent without TLS.
         let credentials = if server.is_plain { Default::default() } else { user::credentials(&user, &cluster)? };
         let user::Credentials { token, certificate } = credentials;
         let identity = certificate.clone().map(ReloadableCert::new).transpose();
         let identity = identity.map_err(|error| user.error("client-certificate and client-key", error))?;
+
         Ok(Api {
             server,
             known: None,
@@ -425,10 +427,12 @@ impl Api {
             .header("sec-websocket-key", generate_key())
             .header("sec-websocket-protocol", protocol)
             .body(Full::new(Bytes::new()))?;
+
         let response = self.connect().await?.send_request(request).await?;
         if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
             return Err(response_error(response).await?);
         }
+
         let upgraded = hyper::upgrade::on(response).await.context("upgrading the connection to a WebSocket")?;
         Ok(WebSocketStream::from_raw_socket(hyper_util::rt::TokioIo::new(upgraded), Role::Client, None).await)
     }

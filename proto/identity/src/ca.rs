@@ -83,6 +83,7 @@ impl Ca {
     /// Generates a new CA.
     pub fn generate() -> Result<Ca, Error> {
         let key = KeyPair::generate()?;
+
         let mut params = CertificateParams::default();
         // The hash in the name distinguishes different clusters' CAs in a browser or trust store.
         let id = hex::encode(Sha256::digest(key.public_key_raw()))[..12].to_owned();
@@ -91,6 +92,7 @@ impl Ca {
         params.key_usages =
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
         (params.not_before, params.not_after) = ca_validity(Timestamp::now())?;
+
         let certificate = params.self_signed(&key)?.pem();
         Ca::load(CertPair { certificate, key: key.serialize_pem() })
     }
@@ -108,6 +110,7 @@ impl Ca {
                 certificate.public_key().subject_public_key.data.as_ref() == key.public_key_raw()
             })
         };
+
         let certificate = split_certificates(&pair.certificate).into_iter().find(is_ours).ok_or(Error::KeyMismatch)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
         Ok(Ca { pair: CertPair { certificate, key: pair.key }, issuer, leaf_life: LEAF_LIFE })

@@ -151,11 +151,13 @@ impl Ca {
                 |writer: &mut yasna::DERWriterSeq<'_>| parts.iter().for_each(|part| writer.next().write_der(part));
             yasna::construct_der(|writer| writer.write_sequence(write))
         };
+
         let [body, algorithm, _] = &parts(certificate)?[..] else { return Err(bad()) };
         // RFC 5280, section 4.1: version, serial number, signature, issuer, validity, subject, key.
         let mut body = parts(body)?;
         body.get_mut(5..7).ok_or_else(bad)?.clone_from_slice(&[request.subject.clone(), request.key.clone()]);
         let body = join(&body);
+
         let signature = self.issuer.key().sign(&body)?;
         let signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
         Ok(join(&[body, algorithm.clone(), signature]))

@@ -277,6 +277,7 @@ impl Keyring {
         let Some((nonce, id)) = head(rest) else { return Err(DecryptError::UnknownFormat) };
         let ready = self.ready();
         let cipher = ready.ciphers.get(&id).ok_or(DecryptError::UnknownKey(id))?;
+
         let mut inside = value.get(HEAD_BYTES..).unwrap_or_default().to_vec();
         let nonce = Nonce::assume_unique_for_key(nonce);
         let length = cipher

@@ -82,6 +82,7 @@ impl KeyRequest {
         let opened = cipher.open_in_place(nonce(), Aad::from(PURPOSE), &mut sealed);
         let text =
             opened.map_err(|_| transfer_error("cannot decrypt the response: it is for another server, or corrupt"))?;
+
         let key: EncryptionKey =
             skiff_json::from_slice(text).map_err(|_| transfer_error("the response contains no key"))?;
         if key.id == response.id {

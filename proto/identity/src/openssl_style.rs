@@ -93,6 +93,7 @@ pub(crate) fn verify_handshake(
         let key = SubjectPublicKeyInfoDer::from(key.raw);
         return rustls::crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
     }
+
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
     let is_valid = of_scheme
         .flat_map(|(_, algorithms)| algorithms.iter())

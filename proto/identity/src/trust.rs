@@ -38,12 +38,14 @@ impl TrustedCas {
     fn new(pem: &str) -> Result<TrustedCas, Error> {
         let verifier = |error: &dyn std::fmt::Display| Error::Verifier(error.to_string());
         let roots = roots(pem)?;
+
         let mut names = Vec::new();
         for der in certificates(pem)? {
             let (_, certificate) =
                 x509_parser::parse_x509_certificate(&der).map_err(|error| Error::Pem(error.to_string()))?;
             names.push(certificate.subject().as_raw().to_vec());
         }
+
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).allow_unauthenticated();
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider());
         Ok(TrustedCas {

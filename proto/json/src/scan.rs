@@ -91,6 +91,7 @@ impl Scanner<'_> {
         let mut at = start;
         let mut len = 1;
         self.objects.push(Extent::default());
+
         loop {
             (self.byte(at + 1)? == b'"').then_some(())?;
             at = string_end(self.text, at + 1)?.0;
@@ -102,6 +103,7 @@ impl Scanner<'_> {
                 _ => return None,
             }
         }
+
         self.objects[slot] = Extent { start: start as u32, end: at as u32 + 1, next: self.objects.len() as u32, len };
         Some(at + 1)
     }
@@ -124,6 +126,7 @@ pub(crate) fn plain_len(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     // Sets the high bit of the first byte that is below `limit`. Later bytes may be marked wrongly.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
+
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
@@ -132,6 +135,7 @@ pub(crate) fn plain_len(bytes: &[u8]) -> usize {
             return index * 8 + marks.trailing_zeros() as usize / 8;
         }
     }
+
     words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, ..0x20 | b'"' | b'\\')).count()
 }
 
@@ -142,6 +146,7 @@ fn string_end(text: &str, start: usize) -> Option<(usize, bool)> {
     let mut at = start + 1;
     let mut is_escaped = false;
     let mut has_code_points = false;
+
     loop {
         at += plain_len(&bytes[at..]);
         match (bytes.get(at)?, bytes.get(at + 1)) {
@@ -153,6 +158,7 @@ fn string_end(text: &str, start: usize) -> Option<(usize, bool)> {
         is_escaped = true;
         at += 2;
     }
+
     (!has_code_points || unescape(&text[start..=at]).is_some()).then_some((at + 1, is_escaped))
 }
 

@@ -267,9 +267,8 @@ impl PartialEq for Map {
             return true;
         }
         // Two versions of an object usually have their members in the same order.
-        let is_in_other = |((key, value), (other_key, other_value)): (&Member, &Member)| match **key == **other_key {
-            true => value == other_value,
-            false => other.get(&**key) == Some(value),
+        let is_in_other = |((key, value), (other_key, other_value)): (&Member, &Member)| {
+            if **key == **other_key { value == other_value } else { other.get(&**key) == Some(value) }
         };
         self.len() == other.len() && self.list().iter().zip(other.list()).all(is_in_other)
     }

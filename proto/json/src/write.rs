@@ -11,8 +11,8 @@ impl Value {
             Value::String(text) => write_string(out, text),
             Value::Array(items) => {
                 out.push(b'[');
-                for (at, item) in items.iter().enumerate() {
-                    out.extend((at > 0).then_some(b','));
+                for (index, item) in items.iter().enumerate() {
+                    out.extend((index > 0).then_some(b','));
                     item.write_to(out);
                 }
                 out.push(b']');
@@ -28,9 +28,10 @@ impl Map {
         if let Some(text) = self.source() {
             return out.extend_from_slice(text.as_bytes());
         }
+
         out.push(b'{');
-        for (at, (key, value)) in self.iter().enumerate() {
-            out.extend((at > 0).then_some(b','));
+        for (index, (key, value)) in self.iter().enumerate() {
+            out.extend((index > 0).then_some(b','));
             write_string(out, key);
             out.push(b':');
             value.write_to(out);
@@ -58,9 +59,10 @@ fn write_with_serde(out: &mut Vec<u8>, scalar: &(impl serde::Serialize + ?Sized)
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = Vec::with_capacity(128);
-        match f.alternate() {
-            true => serde_json::to_writer_pretty(&mut out, self).map_err(|_| fmt::Error)?,
-            false => self.write_to(&mut out),
+        if f.alternate() {
+            serde_json::to_writer_pretty(&mut out, self).map_err(|_| fmt::Error)?;
+        } else {
+            self.write_to(&mut out);
         }
         f.write_str(std::str::from_utf8(&out).map_err(|_| fmt::Error)?)
     }

@@ -72,12 +72,14 @@ pub fn to_v1(object: &mut Value) {
         set(object, "spec", "targetCPUUtilizationPercentage", percent);
     }
     store_annotation(object, METRICS, others.iter().map(|metric| flat(metric, true)).collect());
+
     let seen = list(take(object, "status", "currentMetrics"));
     let (cpu, others) = split_cpu(seen, "current");
     if let Some(percent) = cpu {
         set(object, "status", "currentCPUUtilizationPercentage", percent);
     }
     store_annotation(object, CURRENT, others.iter().map(|metric| flat(metric, false)).collect());
+
     let conditions = list(take(object, "status", "conditions"));
     store_annotation(object, CONDITIONS, conditions);
     if let Some(behavior) = take(object, "spec", "behavior").filter(|behavior| !behavior.is_null()) {
@@ -115,13 +117,10 @@ fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
         (_, true) => "targetAverageValue",
         (_, false) => "currentAverageValue",
     };
-    match wanted {
-        true => {
-            [("averageUtilization", "targetAverageUtilization"), ("averageValue", average), ("value", "targetValue")]
-        }
-        false => {
-            [("averageUtilization", "currentAverageUtilization"), ("averageValue", average), ("value", "currentValue")]
-        }
+    if wanted {
+        [("averageUtilization", "targetAverageUtilization"), ("averageValue", average), ("value", "targetValue")]
+    } else {
+        [("averageUtilization", "currentAverageUtilization"), ("averageValue", average), ("value", "currentValue")]
     }
 }
 

@@ -131,9 +131,11 @@ impl Correlator {
         let full_ms = BURST * REFILL_MS;
         let bucket =
             self.buckets.entry(self.hasher.hash_one(uid)).or_insert(Bucket { level_ms: full_ms, last_ms: now_ms });
+
         let gained_ms = now_ms.saturating_sub(bucket.last_ms);
         bucket.level_ms = bucket.level_ms.saturating_add(gained_ms).min(full_ms);
         bucket.last_ms = now_ms;
+
         let passes = bucket.level_ms >= REFILL_MS;
         if passes {
             bucket.level_ms -= REFILL_MS;

@@ -213,21 +213,20 @@ impl Times {
     fn is_day(&self, at: DateTime) -> bool {
         let by_month = Self::has_bit(self.days, at.day());
         let by_week = Self::has_bit(self.weekdays, at.weekday().to_sunday_zero_offset());
-        match self.is_any_day || self.is_any_weekday {
-            true => by_month && by_week,
-            false => by_month || by_week,
-        }
+        if self.is_any_day || self.is_any_weekday { by_month && by_week } else { by_month || by_week }
     }
 
     fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         const HOURS: u64 = (1 << 24) - 1;
         let from = zone.to_datetime(last).with().second(0).subsec_nanosecond(0).build().ok()?;
+
         // In a repeated hour, use the second occurrence once the first has passed.
         let first = |at| {
             let ambiguous = zone.to_ambiguous_timestamp(at);
             ambiguous.earlier().ok().filter(|first| *first > last).or_else(|| ambiguous.later().ok())
         };
         let found = self.search(from.checked_add(1.minute()).ok()?, last, first, zone);
+
         // A schedule for all hours also fires during a repeated hour.
         let change = zone.following(last).next().map(|change| change.timestamp()).filter(|_| self.hours == HOURS);
         match change.filter(|change| found.is_some_and(|found| *change <= found)) {

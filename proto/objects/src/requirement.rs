@@ -30,6 +30,7 @@ impl Requirement {
         let mut values = values.cloned().unwrap_or_default();
         values.sort();
         values.dedup();
+
         let bound = || values.first().and_then(|value| value.parse().ok());
         let test = match operator {
             "Gt" => bound().map_or(Test::Never, Test::Gt),
@@ -74,6 +75,7 @@ impl Selector {
         let pairs = selector.match_labels.iter().flatten();
         let exact = |key: &str, operator, value: &String| Requirement::new(key, operator, Some(&vec![value.clone()]));
         let mut requirements: Vec<_> = pairs.map(|(key, value)| exact(key, "In", value)).collect();
+
         let expressions = selector.match_expressions.iter().flatten();
         requirements.extend(
             expressions
@@ -83,6 +85,7 @@ impl Selector {
             let keys = keys.into_iter().flatten();
             requirements.extend(keys.filter_map(|key| Some(exact(key, operator, pod_labels.get(key)?))));
         }
+
         requirements.sort();
         requirements.dedup();
         Selector(requirements)

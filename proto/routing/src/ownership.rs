@@ -89,6 +89,7 @@ impl<'a> Owners<'a> {
             Some(owner) if owner.namespace == namespace || is_guest(owner) => owner.tenant,
             Some(owner) => return Err(owner.namespace),
         };
+
         let owner = self.0.entry(host).or_insert(Owner { namespace, tenant, is_gateway, share_with: Vec::new() });
         if owner.namespace == namespace {
             owner.is_gateway |= is_gateway;

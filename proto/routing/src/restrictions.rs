@@ -129,6 +129,7 @@ pub fn scope(key: &str, value: &str) -> Option<Scope> {
     let name: String =
         name.chars().filter(char::is_ascii_alphanumeric).map(|character| character.to_ascii_lowercase()).collect();
     let contains_any = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
+
     match (name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
         ("scheme" | "routerentrypoints", listeners) => listeners.contains("internal").then_some(Scope::Paths),
         // Charts render these for a feature that is turned off.

@@ -12,9 +12,10 @@ const STANDARD: GeneralPurpose =
 
 /// Decodes a string. `None` if it is not base64.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
-    match text.contains(['\r', '\n']) {
-        true => STANDARD.decode(text.replace(['\r', '\n'], "")).ok(),
-        false => STANDARD.decode(text).ok(),
+    if text.contains(['\r', '\n']) {
+        STANDARD.decode(text.replace(['\r', '\n'], "")).ok()
+    } else {
+        STANDARD.decode(text).ok()
     }
 }
 

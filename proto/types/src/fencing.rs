@@ -119,6 +119,7 @@ pub fn has_one_writer(volume: &PersistentVolume) -> bool {
 /// Source of the fields: Kubernetes API reference, "PersistentVolume", `nodeAffinity`.
 pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
+
     let mut nodes = BTreeSet::new();
     for term in &required.node_selector_terms {
         let expressions = term.match_expressions.iter().chain(&term.match_fields).flatten();
@@ -132,6 +133,7 @@ pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
         });
         nodes.insert(node?);
     }
+
     if nodes.len() == 1 { nodes.pop_first() } else { None }
 }
 

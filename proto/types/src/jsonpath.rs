@@ -28,6 +28,7 @@ impl JsonPath {
         if text.split("[?(").skip(1).any(|filter| !filter.trim_start().starts_with('@')) {
             return Err(format!("a filter in {text:?} does not start with @").into());
         }
+
         let steps = parse_path(text)?;
         if !is_simple(&steps) {
             return Err(format!("{text:?} may only have fields, indexes, slices, * and filters").into());
@@ -271,6 +272,7 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
     let Some((left, operator, right)) = comparison(text) else {
         return Ok(Step::Filter(parse_path(text.trim())?, None));
     };
+
     let left = left.trim();
     let right = right.trim();
     let operand = if right.starts_with(['@', '$']) {
@@ -282,6 +284,7 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
             skiff_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is not a valid comparison value"))?,
         )
     };
+
     Ok(Step::Filter(parse_path(left)?, Some((operator.to_owned(), operand))))
 }
 

@@ -8,14 +8,14 @@ use jiff::Timestamp;
 use jiff::fmt::temporal::DateTimePrinter;
 use skiff_json::{Map, Value};
 
-/// The string at `obj.a.b`, empty when absent.
-pub fn str_at<'a>(obj: &'a Value, path: &[&str]) -> &'a str {
-    at(obj, path).and_then(Value::as_str).unwrap_or("")
+/// The string at `object.a.b`, empty when absent.
+pub fn str_at<'a>(object: &'a Value, path: &[&str]) -> &'a str {
+    at(object, path).and_then(Value::as_str).unwrap_or("")
 }
 
-/// The value at `obj.a.b`.
-pub fn at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    path.iter().try_fold(obj, |parent, key| parent.get(key))
+/// The value at `object.a.b`.
+pub fn at<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Value> {
+    path.iter().try_fold(object, |parent, key| parent.get(key))
 }
 
 /// Whether two objects are equal except for these members.
@@ -26,104 +26,104 @@ pub fn equal_except(left: &Value, right: &Value, except: &[&str]) -> bool {
         && left.iter().all(|(key, value)| !counts(&key) || right.get(key) == Some(value))
 }
 
-/// The integer at `obj.a.b`.
-pub fn i64_at(obj: &Value, path: &[&str]) -> Option<i64> {
-    at(obj, path).and_then(Value::as_i64)
+/// The integer at `object.a.b`.
+pub fn i64_at(object: &Value, path: &[&str]) -> Option<i64> {
+    at(object, path).and_then(Value::as_i64)
 }
 
-/// The boolean at `obj.a.b`, false when absent.
-pub fn bool_at(obj: &Value, path: &[&str]) -> bool {
-    at(obj, path).and_then(Value::as_bool).unwrap_or(false)
+/// The boolean at `object.a.b`, false when absent.
+pub fn bool_at(object: &Value, path: &[&str]) -> bool {
+    at(object, path).and_then(Value::as_bool).unwrap_or(false)
 }
 
-/// The list at `obj.a.b`, empty when absent.
-pub fn list_at<'a>(obj: &'a Value, path: &[&str]) -> &'a [Value] {
-    at(obj, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+/// The list at `object.a.b`, empty when absent.
+pub fn list_at<'a>(object: &'a Value, path: &[&str]) -> &'a [Value] {
+    at(object, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// The object at `obj.a.b`.
-pub fn map_at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Map> {
-    at(obj, path).and_then(Value::as_object)
+/// The object at `object.a.b`.
+pub fn map_at<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Map> {
+    at(object, path).and_then(Value::as_object)
 }
 
-pub fn api_version(obj: &Value) -> &str {
-    str_at(obj, &["apiVersion"])
+pub fn api_version(object: &Value) -> &str {
+    str_at(object, &["apiVersion"])
 }
-pub fn kind(obj: &Value) -> &str {
-    str_at(obj, &["kind"])
+pub fn kind(object: &Value) -> &str {
+    str_at(object, &["kind"])
 }
-pub fn name(obj: &Value) -> &str {
-    str_at(obj, &["metadata", "name"])
+pub fn name(object: &Value) -> &str {
+    str_at(object, &["metadata", "name"])
 }
-pub fn generate_name(obj: &Value) -> &str {
-    str_at(obj, &["metadata", "generateName"])
+pub fn generate_name(object: &Value) -> &str {
+    str_at(object, &["metadata", "generateName"])
 }
-pub fn namespace(obj: &Value) -> &str {
-    str_at(obj, &["metadata", "namespace"])
+pub fn namespace(object: &Value) -> &str {
+    str_at(object, &["metadata", "namespace"])
 }
-pub fn uid(obj: &Value) -> &str {
-    str_at(obj, &["metadata", "uid"])
+pub fn uid(object: &Value) -> &str {
+    str_at(object, &["metadata", "uid"])
 }
-pub fn resource_version(obj: &Value) -> &str {
-    str_at(obj, &["metadata", "resourceVersion"])
+pub fn resource_version(object: &Value) -> &str {
+    str_at(object, &["metadata", "resourceVersion"])
 }
-pub fn generation(obj: &Value) -> i64 {
-    i64_at(obj, &["metadata", "generation"]).unwrap_or(0)
+pub fn generation(object: &Value) -> i64 {
+    i64_at(object, &["metadata", "generation"]).unwrap_or(0)
 }
-pub fn labels(obj: &Value) -> Option<&Map> {
-    map_at(obj, &["metadata", "labels"])
+pub fn labels(object: &Value) -> Option<&Map> {
+    map_at(object, &["metadata", "labels"])
 }
-pub fn label<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
-    labels(obj)?.get(key)?.as_str()
+pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    labels(object)?.get(key)?.as_str()
 }
-pub fn annotations(obj: &Value) -> Option<&Map> {
-    map_at(obj, &["metadata", "annotations"])
+pub fn annotations(object: &Value) -> Option<&Map> {
+    map_at(object, &["metadata", "annotations"])
 }
-pub fn annotation<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
-    annotations(obj)?.get(key)?.as_str()
+pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    annotations(object)?.get(key)?.as_str()
 }
-pub fn finalizers(obj: &Value) -> Vec<&str> {
-    list_at(obj, &["metadata", "finalizers"]).iter().filter_map(Value::as_str).collect()
+pub fn finalizers(object: &Value) -> Vec<&str> {
+    list_at(object, &["metadata", "finalizers"]).iter().filter_map(Value::as_str).collect()
 }
-pub fn owner_references(obj: &Value) -> &[Value] {
-    list_at(obj, &["metadata", "ownerReferences"])
+pub fn owner_references(object: &Value) -> &[Value] {
+    list_at(object, &["metadata", "ownerReferences"])
 }
 /// The one owner reference with `controller: true`.
-pub fn controller_of(obj: &Value) -> Option<&Value> {
-    owner_references(obj).iter().find(|owner| bool_at(owner, &["controller"]))
+pub fn controller_of(object: &Value) -> Option<&Value> {
+    owner_references(object).iter().find(|owner| bool_at(owner, &["controller"]))
 }
-pub fn creation_timestamp(obj: &Value) -> Option<Timestamp> {
-    time_at(obj, &["metadata", "creationTimestamp"])
+pub fn creation_timestamp(object: &Value) -> Option<Timestamp> {
+    time_at(object, &["metadata", "creationTimestamp"])
 }
-pub fn deletion_timestamp(obj: &Value) -> Option<Timestamp> {
-    time_at(obj, &["metadata", "deletionTimestamp"])
+pub fn deletion_timestamp(object: &Value) -> Option<Timestamp> {
+    time_at(object, &["metadata", "deletionTimestamp"])
 }
-pub fn is_being_deleted(obj: &Value) -> bool {
-    at(obj, &["metadata", "deletionTimestamp"]).is_some_and(|value| !value.is_null())
+pub fn is_being_deleted(object: &Value) -> bool {
+    at(object, &["metadata", "deletionTimestamp"]).is_some_and(|value| !value.is_null())
 }
 
-/// The RFC 3339 time at `obj.a.b`.
-pub fn time_at(obj: &Value, path: &[&str]) -> Option<Timestamp> {
-    str_at(obj, path).parse().ok()
+/// The RFC 3339 time at `object.a.b`.
+pub fn time_at(object: &Value, path: &[&str]) -> Option<Timestamp> {
+    str_at(object, path).parse().ok()
 }
 
 /// Sets `metadata.key`, creating `metadata` if needed.
-pub fn set(obj: &mut Value, key: &str, value: impl Into<Value>) {
-    if let Some(meta) = metadata_mut(obj) {
+pub fn set(object: &mut Value, key: &str, value: impl Into<Value>) {
+    if let Some(meta) = metadata_mut(object) {
         meta.insert(key.to_string(), value.into());
     }
 }
 
 /// Removes `metadata.key`.
-pub fn unset(obj: &mut Value, key: &str) {
-    if let Some(meta) = obj.get_mut("metadata").and_then(Value::as_object_mut) {
+pub fn unset(object: &mut Value, key: &str) {
+    if let Some(meta) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         meta.shift_remove(key);
     }
 }
 
-/// `metadata` as a map; None when `obj` is not an object.
-pub fn metadata_mut(obj: &mut Value) -> Option<&mut Map> {
-    let meta = obj.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
+/// `metadata` as a map; None when `object` is not an object.
+pub fn metadata_mut(object: &mut Value) -> Option<&mut Map> {
+    let meta = object.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
     if !meta.is_object() {
         *meta = Value::Object(Map::new());
     }
@@ -131,30 +131,30 @@ pub fn metadata_mut(obj: &mut Value) -> Option<&mut Map> {
 }
 
 /// Sets the label `key`.
-pub fn set_label(obj: &mut Value, key: &str, value: &str) {
-    set_in(obj, "labels", key, value);
+pub fn set_label(object: &mut Value, key: &str, value: &str) {
+    set_in(object, "labels", key, value);
 }
 
 /// Sets the annotation `key`.
-pub fn set_annotation(obj: &mut Value, key: &str, value: &str) {
-    set_in(obj, "annotations", key, value);
+pub fn set_annotation(object: &mut Value, key: &str, value: &str) {
+    set_in(object, "annotations", key, value);
 }
 
 /// Removes an annotation, and the map if that leaves it empty.
-pub fn remove_annotation(obj: &mut Value, key: &str) {
-    if annotation(obj, key).is_none() {
+pub fn remove_annotation(object: &mut Value, key: &str) {
+    if annotation(object, key).is_none() {
         return;
     }
 
-    let Some(annotations) = obj.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
+    let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
     annotations.shift_remove(key);
     if annotations.is_empty() {
-        unset(obj, "annotations");
+        unset(object, "annotations");
     }
 }
 
-fn set_in(obj: &mut Value, field: &str, key: &str, value: &str) {
-    let Some(meta) = metadata_mut(obj) else { return };
+fn set_in(object: &mut Value, field: &str, key: &str, value: &str) {
+    let Some(meta) = metadata_mut(object) else { return };
     let map = meta.entry(field).or_insert_with(|| Value::Object(Map::new()));
     if !map.is_object() {
         *map = Value::Object(Map::new());

@@ -63,9 +63,10 @@ impl StateAnnotation {
     /// Undoes a client's change to the state. Removing the legacy key moves the state to the current one.
     pub fn restore(self, new: &mut Value, old: &Value) {
         let has_legacy_key = |object: &Value| meta::annotation(object, self.legacy_key).is_some();
-        let (current, legacy) = match has_legacy_key(new) && has_legacy_key(old) {
-            true => (meta::annotation(old, self.key), self.get(old)),
-            false => (self.get(old), None),
+        let (current, legacy) = if has_legacy_key(new) && has_legacy_key(old) {
+            (meta::annotation(old, self.key), self.get(old))
+        } else {
+            (self.get(old), None)
         };
 
         for (key, value) in [(self.key, current), (self.legacy_key, legacy)] {

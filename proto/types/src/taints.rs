@@ -51,6 +51,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     if set(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
         return false;
     }
+
     let exists = toleration.operator.as_deref() == Some("Exists");
     match set(&toleration.key) {
         None => exists,

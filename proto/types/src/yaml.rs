@@ -97,6 +97,7 @@ fn literal(text: &str, indent: usize, out: &mut String) {
         "-"
     };
     let _ = write!(out, "|{chomp}");
+
     let pad = " ".repeat(indent.max(2));
     for line in text.strip_suffix('\n').unwrap_or(text).split('\n') {
         out.push('\n');

@@ -28,10 +28,10 @@ impl Rules for Boat {
         Generation::Intent
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
         let meters = meta::i64_at(object, &["spec", "meters"]).unwrap_or(0);
         if meters < 1 {
-            errs.push(FieldError::invalid("spec.meters", meters, "must be greater than 0"));
+            errors.push(FieldError::invalid("spec.meters", meters, "must be greater than 0"));
         }
     }
 

@@ -37,6 +37,7 @@ impl AdmissionScope<'_> {
         scope.set("oldObject", from_json(input.old, &Untyped));
         scope.set("request", from_json(input.request, &Untyped));
         scope.set("authorizer", authorizer_value(input.authorizer));
+
         let text = |name: &str| input.request[name].as_str().unwrap_or_default().to_string();
         let resource = &input.request["requestResource"];
         let check = AccessCheck {
@@ -48,6 +49,7 @@ impl AdmissionScope<'_> {
             ..AccessCheck::default()
         };
         scope.set("authorizer.requestResource", resource_check(input.authorizer, check));
+
         AdmissionScope(scope)
     }
 }

@@ -91,9 +91,11 @@ impl Mutation {
         if let Some(reason) = crate::status::aggregate(mismatches.into_iter()) {
             return Err(format!("type mismatch: {reason}"));
         }
+
         if self.is_patch {
             return apply_patch(object, result);
         }
+
         if name != "Object" {
             return Err(format!("must evaluate to Object but got {name}"));
         }

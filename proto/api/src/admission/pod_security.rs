@@ -356,6 +356,7 @@ fn proc_mount(pod: &Pod) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
+
     let mut kinds = Vec::new();
     for kind in pod.containers().map(proc_mount_of).filter(|kind| is_forbidden(kind)) {
         note(&mut kinds, &kind);
@@ -425,6 +426,7 @@ fn forbidden_seccomp(pod: &Pod) -> Option<String> {
     if !is_pod_forbidden && names.is_empty() {
         return None;
     }
+
     let mut kinds = Vec::new();
     for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|kind| is_forbidden_seccomp(kind)) {
         note(&mut kinds, kind);
@@ -573,6 +575,7 @@ fn run_as_non_root(pod: &Pod) -> Option<Violation> {
         let setters = setters(pod_level == Some(false), &root);
         return violation("runAsNonRoot != true", format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
+
     let open = pod.names_where(|container| run_as_non_root(container).is_none());
     if pod_level == Some(true) || open.is_empty() {
         return None;

@@ -168,6 +168,7 @@ pub fn in_scope(quota: &Value, kind: &Kind, object: &Value) -> bool {
             meta::list_at(expression, &["values"]),
         )
     });
+
     simple_scopes
         .chain(selected)
         .all(|(scope, operator, values)| kind.rules.is_in_scope(object, scope, operator, values))

@@ -140,9 +140,10 @@ impl ReviewCall<'_> {
         let annotations = meta::map_at(response, &["auditAnnotations"]).into_iter().flatten();
         let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
 
-        let verdict = match meta::bool_at(response, &["allowed"]) {
-            true => Ok(()),
-            false => Err(denial_status(self.webhook, response.get("status").unwrap_or(&Value::Null))),
+        let verdict = if meta::bool_at(response, &["allowed"]) {
+            Ok(())
+        } else {
+            Err(denial_status(self.webhook, response.get("status").unwrap_or(&Value::Null)))
         };
         Ok(ReviewResponse {
             verdict,
@@ -168,6 +169,7 @@ impl ReviewCall<'_> {
             }
             _ => {}
         }
+
         base64::decode(patch).map(Some).ok_or_else(|| "response.patch is not base64".into())
     }
 }
@@ -180,9 +182,11 @@ fn denial_status(webhook: &str, webhook_status: &Value) -> Status {
         ("", "") => format!("{denied} without explanation"),
         ("", cause) | (cause, _) => format!("{denied}: {cause}"),
     };
+
     let code = meta::i64_at(webhook_status, &["code"]).and_then(|code| u16::try_from(code).ok());
     // A denial must have an error code.
     let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
+
     let mut status = Status::failure(code, text("reason"), message);
     status.details = webhook_status.get("details").and_then(|details| skiff_json::from_value(details.clone()).ok());
     status.metadata = webhook_status.get("metadata").and_then(Value::as_object).cloned().unwrap_or_else(Map::new);

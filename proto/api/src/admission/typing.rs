@@ -17,21 +17,22 @@ const KINDS_MAX: usize = 10;
 
 /// The kinds that a policy's rules name explicitly.
 fn kinds_of(policy: &Value, kinds: &Registry) -> Vec<Arc<Kind>> {
-    let mut found: Vec<Arc<Kind>> = Vec::new();
+    let mut matched: Vec<Arc<Kind>> = Vec::new();
     for rule in meta::list_at(policy, &["spec", "matchConstraints", "resourceRules"]) {
         let values = |key: &str| meta::list_at(rule, &[key]).iter().filter_map(Value::as_str).collect::<Vec<_>>();
         for group in values("apiGroups") {
             for version in values("apiVersions") {
                 let named =
                     values("resources").into_iter().filter_map(|plural| kinds.by_resource(group, version, plural));
-                found.extend(named);
+                matched.extend(named);
             }
         }
     }
-    found.sort_by_key(|kind| (kind.group.clone(), kind.version.clone(), kind.kind.clone()));
-    found.dedup();
-    found.truncate(KINDS_MAX);
-    found
+
+    matched.sort_by_key(|kind| (kind.group.clone(), kind.version.clone(), kind.kind.clone()));
+    matched.dedup();
+    matched.truncate(KINDS_MAX);
+    matched
 }
 
 /// `status.typeChecking.expressionWarnings` of a validating policy.

@@ -90,9 +90,12 @@ impl ValidatingPolicy {
 
     /// Evaluates a write, given one parameter and the namespace, each null if absent.
     pub fn evaluate<'p>(&'p self, scope: &mut AdmissionScope<'p>, param: &Value, namespace: &Value) -> PolicyResult {
-        let fails = |cause: String| match self.head.fails_closed {
-            true => PolicyResult { failures: vec![ValidationFailure::new(cause, 0)], ..PolicyResult::default() },
-            false => PolicyResult::default(),
+        let fails = |cause: String| {
+            if self.head.fails_closed {
+                PolicyResult { failures: vec![ValidationFailure::new(cause, 0)], ..PolicyResult::default() }
+            } else {
+                PolicyResult::default()
+            }
         };
 
         self.head.enter(scope, param, namespace);
@@ -136,6 +139,7 @@ impl Validation {
         });
         let custom_message =
             custom_message.filter(|text| !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n'));
+
         let message = custom_message.unwrap_or_else(|| match self.message.as_str() {
             "" => format!("failed expression: {}", self.text.trim()),
             message => message.to_string(),

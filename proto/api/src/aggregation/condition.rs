@@ -84,12 +84,14 @@ pub fn updated_status(object: &Value, availability: &Availability, now: Timestam
     }) {
         return None;
     }
+
     let since = before.filter(|before| before["status"] == state).map(|before| before["lastTransitionTime"].clone());
     let condition = json!({
         "type": "Available", "status": state,
         "lastTransitionTime": since.unwrap_or_else(|| json!(meta::format_time(now))),
         "reason": availability.reason, "message": availability.message,
     });
+
     let others = conditions.iter().filter(|condition| condition["type"] != "Available").cloned();
     Some(json!({"conditions": others.chain([condition]).collect::<Vec<_>>()}))
 }

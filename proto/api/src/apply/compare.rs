@@ -64,6 +64,7 @@ fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
     if old == new {
         return NodeDiff::default();
     }
+
     let has_members = |value| members(value).is_some_and(|members| !members.is_empty());
     let has_items = |value| items(value).is_some_and(|items| !items.is_empty());
     let (differs, below) = match node_kind(schema, old, new) {
@@ -74,6 +75,7 @@ fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
         // A container that is empty on both sides is a leaf.
         _ => (!is_same_value(old, new), Comparison::default()),
     };
+
     NodeDiff::new(old.is_some(), new.is_some(), differs, below)
 }
 
@@ -102,17 +104,14 @@ fn of_items(list: &ListShape, old_and_new: [Option<&Vec<Value>>; 2]) -> Comparis
             named.entry(element(list, item)).or_default()[side].push(item);
         }
     }
+
     let mut diffs = ChildDiffs::default();
     for (name, [old_items, new_items]) in named {
-        let diff = match old_items.len() > 1 || new_items.len() > 1 {
+        let diff = if old_items.len() > 1 || new_items.len() > 1 {
             // Items with duplicate keys are owned as a unit.
-            true => NodeDiff::new(
-                !old_items.is_empty(),
-                !new_items.is_empty(),
-                old_items != new_items,
-                Comparison::default(),
-            ),
-            false => at(SchemaRef::of(&list.item), old_items.first().copied(), new_items.first().copied()),
+            NodeDiff::new(!old_items.is_empty(), !new_items.is_empty(), old_items != new_items, Comparison::default())
+        } else {
+            at(SchemaRef::of(&list.item), old_items.first().copied(), new_items.first().copied())
         };
         diffs.note(|| name.clone(), diff);
     }

@@ -106,14 +106,14 @@ impl Manager {
 pub(super) struct Managers(pub Vec<Manager>);
 
 impl Managers {
-    /// The entries of `obj`, or none if they are invalid.
-    pub fn of(obj: &Value) -> Managers {
-        Managers::read(meta::list_at(obj, &["metadata", "managedFields"]))
+    /// The entries of `object`, or none if they are invalid.
+    pub fn of(object: &Value) -> Managers {
+        Managers::read(meta::list_at(object, &["metadata", "managedFields"]))
     }
 
-    /// Removes and returns the entries of `obj`.
-    pub fn take(obj: &mut Value) -> Managers {
-        let metadata = obj.get_mut("metadata").and_then(Value::as_object_mut);
+    /// Removes and returns the entries of `object`.
+    pub fn take(object: &mut Value) -> Managers {
+        let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
         match metadata.and_then(|metadata| metadata.shift_remove("managedFields")) {
             Some(Value::Array(entries)) => Managers::read(&entries),
             _ => Managers::default(),
@@ -167,20 +167,20 @@ impl Managers {
         }
     }
 
-    /// Writes the entries into `obj`, in API order.
-    pub fn write(mut self, obj: &mut Value) {
+    /// Writes the entries into `object`, in API order.
+    pub fn write(mut self, object: &mut Value) {
         if self.0.is_empty() {
-            meta::unset(obj, "managedFields");
+            meta::unset(object, "managedFields");
             return;
         }
         self.0.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
-        meta::set(obj, "managedFields", Value::Array(self.0.into_iter().map(Manager::encode).collect()));
+        meta::set(object, "managedFields", Value::Array(self.0.into_iter().map(Manager::encode).collect()));
     }
 }
 
 /// A request that empties `managedFields` on purpose: `[]` or one empty entry.
-pub(super) fn is_reset(obj: &Value) -> bool {
-    match meta::at(obj, &["metadata", "managedFields"]) {
+pub(super) fn is_reset(object: &Value) -> bool {
+    match meta::at(object, &["metadata", "managedFields"]) {
         Some(Value::Array(entries)) => match entries.as_slice() {
             [] => true,
             [entry] => entry

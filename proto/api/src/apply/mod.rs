@@ -187,14 +187,17 @@ fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSe
     if last.intersection(now) == *last {
         return merged;
     }
+
     let without =
         |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
+
     let last = last.clone().with_named_fields(schema_ref);
     let merged_paths = paths(&merged);
     let owned: FieldSet = others.0.iter().map(|manager| &manager.owned).chain([now]).cloned().collect();
     let unowned =
         merged_paths.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
+
     without(&merged_paths.difference(&paths(&without(&unowned))).intersection(&last))
 }
 
@@ -226,15 +229,11 @@ pub fn track_update(
         None => Cow::Owned(new_object(schema, meta::api_version(new), meta::kind(new))),
     };
     let changes = || compare(schema_ref, &before, new, &ignored());
-    let changed = match managers.0.is_empty() && kind.is_builtin() && subresource.is_empty() {
-        true => {
-            let owned = || changes().written.difference(&UNOWNED_FIELDS);
-            Comparison {
-                written: outline::cached(&schema.name, schema_ref, [&before, new], owned),
-                ..Default::default()
-            }
-        }
-        false => changes(),
+    let changed = if managers.0.is_empty() && kind.is_builtin() && subresource.is_empty() {
+        let owned = || changes().written.difference(&UNOWNED_FIELDS);
+        Comparison { written: outline::cached(&schema.name, schema_ref, [&before, new], owned), ..Default::default() }
+    } else {
+        changes()
     };
 
     let mut applier = Manager {
@@ -293,6 +292,7 @@ pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
     {
         return;
     }
+
     let before = meta::list_at(old_metadata, &["managedFields"]);
     let after = meta::list_at(new_metadata, &["managedFields"]);
     if before.len() == after.len()
@@ -304,9 +304,9 @@ pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
 
 /// An empty object with its type's always-present fields, so that writers own only the values that they add.
 fn new_object(schema: &TypeDef, api_version: &str, kind: &str) -> Value {
-    let mut obj = json!({"apiVersion": api_version, "kind": kind});
-    schema.normalize(&mut obj);
-    obj
+    let mut object = json!({"apiVersion": api_version, "kind": kind});
+    schema.normalize(&mut object);
+    object
 }
 
 /// Identity and server-set fields, which have no owner.
@@ -345,11 +345,13 @@ fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager
     if manager != "kubectl" || meta::annotation(live, LAST_APPLIED).is_none() {
         return merged;
     }
+
     let mut last = applied.clone();
     if let Some(annotations) = last.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.shift_remove(LAST_APPLIED);
     }
     let text = format!("{}\n", sort_members(&last));
+
     let others = meta::annotations(&merged).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);
     let size: usize = others.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
     if size + LAST_APPLIED.len() + text.len() <= ANNOTATIONS_MAX {

@@ -165,6 +165,7 @@ impl FieldSet {
         if other.is_empty() || self.is_empty() {
             return false;
         }
+
         let as_read = self.as_read.clone();
         let mut is_changed = false;
         self.branches_mut().retain_mut(|branch| {
@@ -173,6 +174,7 @@ impl FieldSet {
             branch.is_member &= !other_branch.is_member;
             !branch.is_empty()
         });
+
         if !is_changed {
             self.as_read = as_read;
         }

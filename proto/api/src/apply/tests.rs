@@ -26,9 +26,9 @@ fn data(pairs: Value) -> Value {
 }
 
 /// `manager/operation -> fieldsV1` of an object.
-fn owners(obj: &Value) -> Value {
+fn owners(object: &Value) -> Value {
     let mut out = Map::new();
-    for entry in meta::list_at(obj, &["metadata", "managedFields"]) {
+    for entry in meta::list_at(object, &["metadata", "managedFields"]) {
         let key = format!("{}/{}", meta::str_at(entry, &["manager"]), meta::str_at(entry, &["operation"]));
         out.insert(key, entry["fieldsV1"].clone());
     }

@@ -83,9 +83,10 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
         return;
     }
 
-    let at = |path: &[PathElement]| path.iter().map(|element| element.to_string()).collect::<String>();
-    let expected =
-        |type_name: &str, path: &[PathElement]| format!("{}: expected {type_name}, got {}", at(path), go_value(value));
+    let format_path = |path: &[PathElement]| path.iter().map(|element| element.to_string()).collect::<String>();
+    let expected = |type_name: &str, path: &[PathElement]| {
+        format!("{}: expected {type_name}, got {}", format_path(path), go_value(value))
+    };
     match schema {
         SchemaRef::Type(def) => match value {
             Value::Object(map) => {
@@ -96,7 +97,7 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
                     match def.field(key) {
                         Some(field) => check_at(SchemaRef::of(&field.shape), &map[key], path, found),
                         None if def.open => {}
-                        None => found.push(format!("{}: field not declared in schema", at(path))),
+                        None => found.push(format!("{}: field not declared in schema", format_path(path))),
                     }
                     path.pop();
                 }
@@ -142,8 +143,8 @@ fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, fo
         } else {
             let name = element(shape, item);
             if !seen.insert(name.clone()) {
-                let at: String = path.iter().map(|element| element.to_string()).collect();
-                found.push(format!("{at}: duplicate entries for key {name}"));
+                let list_path: String = path.iter().map(|element| element.to_string()).collect();
+                found.push(format!("{list_path}: duplicate entries for key {name}"));
             }
             path.push(name);
         }

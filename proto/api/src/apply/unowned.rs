@@ -18,6 +18,7 @@ pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, S
     if !problems.is_empty() {
         return Err(format!("failed to convert patch object to typed object: {}", problems.join(", ")));
     }
+
     let mut atomic = Vec::new();
     find_atomic(known, applied, "", &mut atomic);
     if !atomic.is_empty() {
@@ -26,6 +27,7 @@ pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, S
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atomic_paths}"
         ));
     }
+
     Ok(typed::merge(known, Some(live), Some(applied)).unwrap_or_else(|| live.clone()))
 }
 

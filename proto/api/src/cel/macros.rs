@@ -154,6 +154,7 @@ impl ComprehensionBuilder<'_, '_> {
             let otherwise = self.ident(RESULT);
             step = self.call(operators::CONDITIONAL, vec![filter, step, otherwise]);
         }
+
         let init = self.helper.next_expr(Expr::List(ListExpr::new(Vec::new())));
         let condition = self.literal(LiteralValue::Boolean(true.into()));
         self.comprehension(range, [init, condition, step])
@@ -212,10 +213,12 @@ fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
     let pair = |key: Box<dyn Val + 'v>, value: &Item<'v>| {
         Box::new(CelList::from(vec![key, value.clone()])) as Box<dyn Val + 'v>
     };
+
     if let Some(items) = over.downcast_ref::<CelList<'v>>() {
         let numbered = items.inner().iter().zip(0_i64..);
         return Ok(list(numbered.map(|(item, at)| pair(Box::new(CelInt::from(at)), item)).collect()));
     }
+
     let members = over.downcast_ref::<CelMap<'v>>();
     let members =
         members.ok_or_else(|| ExecutionError::no_such_overload("all", vec![over.get_type().name().into()]))?;

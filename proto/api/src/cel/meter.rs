@@ -155,10 +155,12 @@ fn function(mut call: CallExpr) -> Expr {
 fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
     let item_cost =
         literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into()));
+
     over.accu_init = rewrite(over.accu_init, loops);
     over.iter_range = rewrite(over.iter_range, loops);
     over.loop_step = rewrite(over.loop_step, loops + 1);
     over.result = rewrite(over.result, loops + 1);
+
     match over.loop_cond.expr {
         // `cel.bind`: a comprehension with no iterations.
         Expr::Literal(LiteralValue::Boolean(ref goes_on)) if !*goes_on.inner() => {}

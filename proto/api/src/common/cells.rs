@@ -18,6 +18,7 @@ pub fn human_duration(seconds: i64) -> String {
     let two_units = |major: i64, major_unit: &str, minor: i64, minor_unit: &str| {
         if minor == 0 { format!("{major}{major_unit}") } else { format!("{major}{major_unit}{minor}{minor_unit}") }
     };
+
     match seconds {
         // Tolerate slight clock skew between machines.
         seconds if seconds < -1 => "<invalid>".into(),
@@ -35,42 +36,42 @@ pub fn human_duration(seconds: i64) -> String {
 }
 
 /// Time since the timestamp at `path`, or `<unknown>` if it is missing.
-pub fn since(obj: &Value, path: &[&str], now: Timestamp) -> String {
-    match meta::time_at(obj, path) {
+pub fn since(object: &Value, path: &[&str], now: Timestamp) -> String {
+    match meta::time_at(object, path) {
         Some(at) => human_duration(now.duration_since(at).as_secs()),
         None => UNKNOWN.into(),
     }
 }
 
 /// Time since the object was created.
-pub fn age(obj: &Value, now: Timestamp) -> Value {
-    since(obj, &["metadata", "creationTimestamp"], now).into()
+pub fn age(object: &Value, now: Timestamp) -> Value {
+    since(object, &["metadata", "creationTimestamp"], now).into()
 }
 
 /// The raw creation timestamp, or null if it is missing.
-pub fn created(obj: &Value) -> Value {
-    meta::at(obj, &["metadata", "creationTimestamp"]).cloned().unwrap_or(Value::Null)
+pub fn created(object: &Value) -> Value {
+    meta::at(object, &["metadata", "creationTimestamp"]).cloned().unwrap_or(Value::Null)
 }
 
 /// The string at `path`, or empty if it is missing.
-pub fn text(obj: &Value, path: &[&str]) -> Value {
-    meta::str_at(obj, path).into()
+pub fn text(object: &Value, path: &[&str]) -> Value {
+    meta::str_at(object, path).into()
 }
 
 /// The string at `path`, or `other` if it is missing.
-pub fn text_or(obj: &Value, path: &[&str], other: &str) -> Value {
-    let found = meta::str_at(obj, path);
+pub fn text_or(object: &Value, path: &[&str], other: &str) -> Value {
+    let found = meta::str_at(object, path);
     if found.is_empty() { other.into() } else { found.into() }
 }
 
 /// The integer at `path`, or 0 if it is missing.
-pub fn number(obj: &Value, path: &[&str]) -> i64 {
-    meta::i64_at(obj, path).unwrap_or(0)
+pub fn number(object: &Value, path: &[&str]) -> i64 {
+    meta::i64_at(object, path).unwrap_or(0)
 }
 
 /// An integer or a string (percentages), else `other`.
-pub fn int_or_string(obj: &Value, path: &[&str], other: &str) -> Value {
-    match meta::at(obj, path) {
+pub fn int_or_string(object: &Value, path: &[&str], other: &str) -> Value {
+    match meta::at(object, path) {
         Some(Value::String(text)) => text.clone().into(),
         Some(Value::Number(number)) => number.to_string().into(),
         _ => other.into(),
@@ -93,20 +94,20 @@ pub fn first_three(items: &[String], placeholder: &str) -> String {
 }
 
 /// Names and images of the containers at `path`.
-pub fn containers(obj: &Value, path: &[&str]) -> [Value; 2] {
-    let list = meta::list_at(obj, path);
+pub fn containers(object: &Value, path: &[&str]) -> [Value; 2] {
+    let list = meta::list_at(object, path);
     let joined = |key: &str| list.iter().map(|container| meta::str_at(container, &[key])).collect::<Vec<_>>().join(",");
     [joined("name").into(), joined("image").into()]
 }
 
 /// Names and images of the containers in `spec.template`.
-pub fn template_containers(obj: &Value) -> [Value; 2] {
-    containers(obj, &["spec", "template", "spec", "containers"])
+pub fn template_containers(object: &Value) -> [Value; 2] {
+    containers(object, &["spec", "template", "spec", "containers"])
 }
 
 /// A `LabelSelector` in its query form.
-pub fn selector(obj: &Value, path: &[&str]) -> Value {
-    match meta::at(obj, path).map(LabelSelector::from_json) {
+pub fn selector(object: &Value, path: &[&str]) -> Value {
+    match meta::at(object, path).map(LabelSelector::from_json) {
         Some(Ok(selector)) if !selector.is_everything() => selector.to_string().into(),
         Some(Err(_)) => "<error>".into(),
         _ => NONE.into(),
@@ -114,8 +115,8 @@ pub fn selector(obj: &Value, path: &[&str]) -> Value {
 }
 
 /// The number of entries in a map.
-pub fn entries(obj: &Value, key: &str) -> usize {
-    meta::map_at(obj, &[key]).map_or(0, |members| members.len())
+pub fn entries(object: &Value, key: &str) -> usize {
+    meta::map_at(object, &[key]).map_or(0, |members| members.len())
 }
 
 /// The IP or hostname of a load balancer ingress entry.
@@ -125,8 +126,8 @@ pub fn balancer(ingress: &Value) -> String {
 }
 
 /// A plain map as `a=b,c=d`, sorted.
-pub fn labels(obj: &Value, path: &[&str]) -> Value {
-    let map = meta::map_at(obj, path);
+pub fn labels(object: &Value, path: &[&str]) -> Value {
+    let map = meta::map_at(object, path);
     let mut pairs: Vec<String> =
         map.into_iter().flatten().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
     pairs.sort();

@@ -29,76 +29,76 @@ pub(crate) fn segment(name: &str, prefix: bool) -> Vec<String> {
     if prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
 }
 
-pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: NameRule) {
+pub(crate) fn create(errors: &mut Errors, is_namespaced: bool, object: &Value, rule: NameRule) {
     let path = Path::new("metadata");
-    let generate = meta::generate_name(obj);
+    let generate = meta::generate_name(object);
     if !generate.is_empty() {
-        invalid_all(errs, &path.child("generateName"), generate, rule(generate, true));
+        invalid_all(errors, &path.child("generateName"), generate, rule(generate, true));
     }
 
-    let name = meta::name(obj);
+    let name = meta::name(object);
     if name.is_empty() {
-        errs.push(FieldError::required(path.child("name"), "name or generateName is required"));
+        errors.push(FieldError::required(path.child("name"), "name or generateName is required"));
     } else {
-        invalid_all(errs, &path.child("name"), name, rule(name, false));
+        invalid_all(errors, &path.child("name"), name, rule(name, false));
     }
 
-    let namespace = meta::namespace(obj);
+    let namespace = meta::namespace(object);
     if is_namespaced {
         if namespace.is_empty() {
-            errs.push(FieldError::required(path.child("namespace"), ""));
+            errors.push(FieldError::required(path.child("namespace"), ""));
         } else {
-            invalid_all(errs, &path.child("namespace"), namespace, names::dns1123_label(namespace));
+            invalid_all(errors, &path.child("namespace"), namespace, names::dns1123_label(namespace));
         }
     } else if !namespace.is_empty() {
-        errs.push(FieldError::forbidden(path.child("namespace"), "not allowed on this type"));
+        errors.push(FieldError::forbidden(path.child("namespace"), "not allowed on this type"));
     }
 
-    if meta::generation(obj) < 0 {
-        errs.push(FieldError::invalid(path.child("generation"), meta::generation(obj), NEGATIVE));
+    if meta::generation(object) < 0 {
+        errors.push(FieldError::invalid(path.child("generation"), meta::generation(object), NEGATIVE));
     }
-    labels(errs, meta::labels(obj), &path.child("labels"));
-    annotations(errs, meta::annotations(obj), &path.child("annotations"));
-    owners(errs, obj, &path.child("ownerReferences"));
-    finalizers(errs, obj, &path.child("finalizers"));
-    finalizer_domains(errs, obj);
+    labels(errors, meta::labels(object), &path.child("labels"));
+    annotations(errors, meta::annotations(object), &path.child("annotations"));
+    owners(errors, object, &path.child("ownerReferences"));
+    finalizers(errors, object, &path.child("finalizers"));
+    finalizer_domains(errors, object);
 }
 
 /// The rules for new objects that most kinds also apply to an update.
-pub(crate) fn revalidate(errs: &mut Errors, obj: &Value, rule: NameRule) {
-    let generate = meta::generate_name(obj);
+pub(crate) fn revalidate(errors: &mut Errors, object: &Value, rule: NameRule) {
+    let generate = meta::generate_name(object);
     if !generate.is_empty() {
-        invalid_all(errs, &Path::new("metadata.generateName"), generate, rule(generate, true));
+        invalid_all(errors, &Path::new("metadata.generateName"), generate, rule(generate, true));
     }
-    finalizer_domains(errs, obj);
+    finalizer_domains(errors, object);
 }
 
 /// Validates a claim template's metadata, which may have only labels and annotations.
-pub(crate) fn of_template(errs: &mut Errors, template: &Value, path: &Path) {
+pub(crate) fn of_template(errors: &mut Errors, template: &Value, path: &Path) {
     let path = path.child("metadata");
-    labels(errs, meta::labels(template), &path.child("labels"));
-    annotations(errs, meta::annotations(template), &path.child("annotations"));
+    labels(errors, meta::labels(template), &path.child("labels"));
+    annotations(errors, meta::annotations(template), &path.child("annotations"));
     for (key, value) in entries(template, "metadata") {
         if !matches!(key, "labels" | "annotations") && !value.is_null() {
             // Upstream derives the path from the Go field `UID`.
-            errs.push(FieldError::forbidden(path.child(if key == "uid" { "uID" } else { key }), "cannot be set"));
+            errors.push(FieldError::forbidden(path.child(if key == "uid" { "uID" } else { key }), "cannot be set"));
         }
     }
 }
 
-pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
-    update_common(errs, new, old);
+pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
+    update_common(errors, new, old);
     let generate = meta::generate_name(new);
-    invalid_all(errs, &Path::new("metadata.generateName"), generate, segment(generate, true));
-    finalizers(errs, new, &Path::new("metadata").child("finalizers"));
+    invalid_all(errors, &Path::new("metadata.generateName"), generate, segment(generate, true));
+    finalizers(errors, new, &Path::new("metadata").child("finalizers"));
     // Upstream checks a Lease's finalizers only on create.
     if meta::kind(new) != "Lease" {
-        finalizer_domains(errs, new);
+        finalizer_domains(errors, new);
     }
 }
 
 /// Update rules that apply to every kind.
-pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn update_common(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {
         let old_finalizers = meta::finalizers(old);
@@ -112,7 +112,7 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
                 added.join(", ")
             );
-            errs.push(FieldError::forbidden(path.child("finalizers"), detail));
+            errors.push(FieldError::forbidden(path.child("finalizers"), detail));
         }
     }
 
@@ -121,56 +121,56 @@ pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
         let after = meta::at(new, &["metadata", key]);
         let set = |value: Option<&Value>| value.filter(|value| !value.is_null() && value.as_str() != Some("")).cloned();
         if set(before) != set(after) {
-            errs.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
+            errors.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
         }
     }
 
-    labels(errs, meta::labels(new), &path.child("labels"));
-    annotations(errs, meta::annotations(new), &path.child("annotations"));
-    owners(errs, new, &path.child("ownerReferences"));
+    labels(errors, meta::labels(new), &path.child("labels"));
+    annotations(errors, meta::annotations(new), &path.child("annotations"));
+    owners(errors, new, &path.child("ownerReferences"));
 }
 
-pub(crate) fn labels(errs: &mut Errors, labels: Option<&Map>, path: &Path) {
+pub(crate) fn labels(errors: &mut Errors, labels: Option<&Map>, path: &Path) {
     let mut sorted: Vec<(&String, &Value)> = labels.into_iter().flatten().collect();
     sorted.sort_by_key(|(key, _)| *key);
     for (key, value) in sorted {
-        invalid_all(errs, path, key.clone(), names::qualified_name(key));
+        invalid_all(errors, path, key.clone(), names::qualified_name(key));
         let value = value.as_str().unwrap_or_default();
-        invalid_all(errs, path, value, names::label_value(value));
+        invalid_all(errors, path, value, names::label_value(value));
     }
 }
 
-pub(crate) fn annotations(errs: &mut Errors, annotations: Option<&Map>, path: &Path) {
+pub(crate) fn annotations(errors: &mut Errors, annotations: Option<&Map>, path: &Path) {
     let mut size = 0;
     let mut sorted: Vec<(&String, &Value)> = annotations.into_iter().flatten().collect();
     sorted.sort_by_key(|(key, _)| *key);
     for (key, value) in sorted {
-        invalid_all(errs, path, key.clone(), names::qualified_name(&key.to_lowercase()));
+        invalid_all(errors, path, key.clone(), names::qualified_name(&key.to_lowercase()));
         size += key.len() + value.as_str().map_or(0, str::len);
     }
     if size > ANNOTATIONS_MAX {
-        errs.push(FieldError::too_long(path, ANNOTATIONS_MAX));
+        errors.push(FieldError::too_long(path, ANNOTATIONS_MAX));
     }
 }
 
-fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
-    let owners = meta::owner_references(obj);
+fn owners(errors: &mut Errors, object: &Value, path: &Path) {
+    let owners = meta::owner_references(object);
     let mut controller: Option<String> = None;
     for owner in owners {
         let (group, version) = split_api_version(text(owner, "apiVersion"));
         if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
             let detail = "version must not be empty";
-            errs.push(FieldError::invalid(path.child("apiVersion"), text(owner, "apiVersion"), detail));
+            errors.push(FieldError::invalid(path.child("apiVersion"), text(owner, "apiVersion"), detail));
         }
         for key in ["kind", "name", "uid"] {
             if text(owner, key).is_empty() {
-                errs.push(FieldError::invalid(path.child(key), "", "must not be empty"));
+                errors.push(FieldError::invalid(path.child(key), "", "must not be empty"));
             }
         }
 
         if group.is_empty() && version == "v1" && text(owner, "kind") == "Event" {
             let detail = "/v1, Kind=Event is disallowed from being an owner";
-            errs.push(FieldError::invalid(path, owner.clone(), detail));
+            errors.push(FieldError::invalid(path, owner.clone(), detail));
         }
         if flag(owner, "controller") {
             let name = format!("{}/{}", text(owner, "kind"), text(owner, "name"));
@@ -179,7 +179,7 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
                     let detail = format!(
                         "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                     );
-                    invalid_among(errs, path, owners, detail);
+                    invalid_among(errors, path, owners, detail);
                 }
                 None => controller = Some(name),
             }
@@ -187,45 +187,46 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
     }
 }
 
-fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
-    let finalizers = meta::finalizers(obj);
+fn finalizers(errors: &mut Errors, object: &Value, path: &Path) {
+    let finalizers = meta::finalizers(object);
     for name in &finalizers {
-        invalid_all(errs, path, *name, names::qualified_name(name));
+        invalid_all(errors, path, *name, names::qualified_name(name));
     }
     if finalizers.contains(&"orphan") && finalizers.contains(&"foregroundDeletion") {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
-        errs.push(FieldError::invalid(path, skiff_json::json!(finalizers), detail));
+        errors.push(FieldError::invalid(path, skiff_json::json!(finalizers), detail));
     }
 }
 
-fn finalizer_domains(errs: &mut Errors, obj: &Value) {
-    let finalizers = meta::finalizers(obj);
+fn finalizer_domains(errors: &mut Errors, object: &Value) {
+    let finalizers = meta::finalizers(object);
     let path = Path::new("metadata.finalizers");
-    let (group, _) = split_api_version(meta::api_version(obj));
+    let (group, _) = split_api_version(meta::api_version(object));
     // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
     let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
+
     for (i, name) in finalizers.iter().enumerate().filter(|_| requires_domain) {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errs.push(FieldError::invalid(path.index(i), *name, detail));
+            errors.push(FieldError::invalid(path.index(i), *name, detail));
         }
     }
 }
 
 /// Validates an entry of a namespace's `spec.finalizers`.
-pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) {
+pub(crate) fn namespace_finalizer(errors: &mut Errors, name: &Value, path: &Path) {
     let name = name.as_str().unwrap_or_default();
-    invalid_all(errs, path, name, names::qualified_name(name));
+    invalid_all(errors, path, name, names::qualified_name(name));
     if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
-        errs.push(FieldError::invalid(path, name, detail));
+        errors.push(FieldError::invalid(path, name, detail));
     }
 }
 
 /// For kinds whose name is derived from their spec, `generateName` must equal that name.
-pub(crate) fn fixed_prefix(errs: &mut Errors, obj: &Value, name: &str) {
-    let prefix = meta::generate_name(obj);
+pub(crate) fn fixed_prefix(errors: &mut Errors, object: &Value, name: &str) {
+    let prefix = meta::generate_name(object);
     if !prefix.is_empty() && prefix != name {
-        errs.push(FieldError::invalid("metadata.generateName", prefix, format!("must be {name:?} or empty")));
+        errors.push(FieldError::invalid("metadata.generateName", prefix, format!("must be {name:?} or empty")));
     }
 }

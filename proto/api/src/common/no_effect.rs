@@ -20,13 +20,13 @@ pub(crate) fn on_main_resource(found: &mut Vec<String>, subresource: &str, text:
     }
 }
 
-/// Adds warnings for the pod spec at path `at`.
-pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, at: &str) {
+/// Adds warnings for the pod spec at `path`.
+pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, path: &str) {
     let Some(spec) = spec else { return };
     let is_set = |value: &Value, key: &str| value.get(key).is_some_and(|value| !value.is_null());
     for (i, volume) in meta::list_at(spec, &["volumes"]).iter().enumerate() {
         let unmounted = VOLUMES.iter().filter(|(source, _)| is_set(volume, source));
-        found.extend(unmounted.map(|(source, text)| format!("{at}.volumes[{i}].{source}: {text}")));
+        found.extend(unmounted.map(|(source, text)| format!("{path}.volumes[{i}].{source}: {text}")));
     }
 }
 
@@ -38,10 +38,10 @@ mod tests {
 
     #[test]
     fn warns_about_unimplemented_fields() {
-        let check = |group: &str, plural: &str, sub: &str, obj: Value, expect: &[&str]| {
+        let check = |group: &str, plural: &str, sub: &str, object: Value, expect: &[&str]| {
             let kind =
                 kinds::builtin().served().iter().find(|k| k.group == group && k.plural == plural).cloned().unwrap();
-            let found = crate::warnings::no_effect_warnings(&kind, sub, &obj);
+            let found = crate::warnings::no_effect_warnings(&kind, sub, &object);
             assert!(found.iter().all(|text| text.starts_with(PREFIX)));
             assert_eq!(found.len(), expect.len(), "{plural}: {found:?}");
             assert!(found.iter().zip(expect).all(|(text, part)| text.contains(part)), "{plural}: {found:?}");

@@ -73,10 +73,10 @@ const VOLUMES: [(&str, &str); 10] = [
     ("awsElasticBlockStore", "deprecated in v1.17, non-functional in v1.27+"),
 ];
 
-/// Warnings for a pod or template. `at` is its field path with a trailing dot, or empty.
-pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
+/// Warnings for a pod or template. `prefix` is its field path with a trailing dot, or empty.
+pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, prefix: &str) {
     let Some(spec) = pod.get("spec") else { return };
-    let path = format!("{at}spec");
+    let path = format!("{prefix}spec");
 
     for (key, _) in sorted_entries(meta::map_at(spec, &["nodeSelector"])) {
         if let Some((since, new)) = renamed_label(key) {
@@ -92,7 +92,7 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
         }
     }
 
-    annotations(out, pod, at);
+    annotations(out, pod, prefix);
     for (i, secret) in meta::list_at(spec, &["imagePullSecrets"]).iter().enumerate() {
         if meta::str_at(secret, &["name"]).is_empty() {
             out.push(format!("{path}.imagePullSecrets[{i}].name: invalid empty name \"\""));
@@ -119,9 +119,9 @@ pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     }
 }
 
-pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
+pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, prefix: &str) {
     for (key, _) in sorted_entries(meta::annotations(pod)) {
-        let path = format!("{at}metadata.annotations[{key}]");
+        let path = format!("{prefix}metadata.annotations[{key}]");
         if key == "seccomp.security.alpha.kubernetes.io/pod"
             || key.starts_with("container.seccomp.security.alpha.kubernetes.io/")
         {
@@ -138,9 +138,13 @@ pub(crate) fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
 fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
     for list in ["initContainers", "containers"] {
         for (i, container) in meta::list_at(spec, &[list]).iter().enumerate() {
-            let at = format!("{path}.{list}[{i}]");
+            let container_path = format!("{path}.{list}[{i}]");
             for key in ["limits", "requests"] {
-                fractions(out, meta::map_at(container, &["resources", key]), &format!("{at}.resources.{key}"));
+                fractions(
+                    out,
+                    meta::map_at(container, &["resources", key]),
+                    &format!("{container_path}.resources.{key}"),
+                );
             }
 
             let mut seen = HashSet::new();
@@ -150,7 +154,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
                 let builds_on = || meta::str_at(env, &["value"]).contains(&format!("$({name})"));
                 if !seen.insert(name) && !builds_on() {
                     out.push(format!(
-                        "{at}.env[{nth}]: hides previous definition of {name:?}, which may be dropped when using apply"
+                        "{container_path}.env[{nth}]: hides previous definition of {name:?}, which may be dropped when using apply"
                     ));
                 }
             }
@@ -161,7 +165,9 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
                 let number = meta::i64_at(port, &["containerPort"]).unwrap_or(0);
                 let first = *ports.entry((number, meta::str_at(port, &["protocol"]))).or_insert(port_index);
                 if first != port_index {
-                    out.push(format!("{at}.ports[{port_index}]: duplicate port definition with {at}.ports[{first}]"));
+                    out.push(format!(
+                        "{container_path}.ports[{port_index}]: duplicate port definition with {container_path}.ports[{first}]"
+                    ));
                 }
             }
         }

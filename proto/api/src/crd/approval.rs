@@ -27,6 +27,7 @@ impl Approval {
         if !["k8s.io", "kubernetes.io"].into_iter().any(is_below) {
             return None;
         }
+
         let annotation = meta::annotation(definition, ANNOTATION).unwrap_or_default();
         Some(match annotation.split_once("://") {
             _ if annotation.is_empty() => Approval::Missing,

@@ -78,6 +78,7 @@ impl Conversion {
         check_review(&review, &api_version(GROUP, self.review_version), "ConversionReview")?;
         let response =
             review.get_mut("response").filter(|response| response.is_object()).ok_or("no response provided")?;
+
         let returned = meta::str_at(response, &["uid"]);
         if returned != uid {
             return Err(format!("expected response.uid={uid:?}, got {returned:?}"));
@@ -87,6 +88,7 @@ impl Conversion {
             (status, "") => return Err(format!("response.result.status was '{status}', not 'Success'")),
             (_, message) => return Err(message.into()),
         }
+
         match response.get_mut("convertedObjects").map(Value::take) {
             Some(Value::Array(objects)) => Ok(objects),
             _ => Ok(Vec::new()),

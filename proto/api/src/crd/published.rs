@@ -100,13 +100,10 @@ fn limit_to_v2(keywords: &mut Map) {
             keywords.get("properties").zip(field.as_str()).and_then(|(properties, field)| properties.get(field));
         !allows_null(property) && !allows_null(keywords.get("additionalProperties"))
     });
-    match required.is_empty() {
-        true => {
-            keywords.shift_remove("required");
-        }
-        false => {
-            keywords.insert("required".into(), Value::Array(required));
-        }
+    if required.is_empty() {
+        keywords.shift_remove("required");
+    } else {
+        keywords.insert("required".into(), Value::Array(required));
     }
 }
 

@@ -147,7 +147,7 @@ impl Rules for CustomRules {
     }
 
     /// The schema checks the type of the replica fields, but not their range.
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
         let Some(scale) = &self.scale else { return };
         for path in [&scale.spec_replicas_path, &scale.status_replicas_path] {
             let Some(value) =
@@ -160,15 +160,15 @@ impl Rules for CustomRules {
                 Some(number) if number > i64::from(i32::MAX) => "should be less than or equal to 2147483647",
                 Some(_) => continue,
             };
-            errs.push(FieldError::invalid(path, value.clone(), detail));
+            errors.push(FieldError::invalid(path, value.clone(), detail));
         }
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
         let is_of_status = |error: &FieldError| error.field.starts_with(".status");
         let mut found = Vec::new();
         self.validate(&mut found, new);
-        errs.extend(found.into_iter().filter(is_of_status));
+        errors.extend(found.into_iter().filter(is_of_status));
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -36,6 +36,7 @@ impl TakenNames {
                 .extend([&builtin.plural, &builtin.singular].into_iter().chain(&builtin.short_names).cloned());
             others.kinds.extend([&builtin.kind, &builtin.list_kind].map(String::clone));
         }
+
         for other in definitions {
             if other.spec.group == definition.spec.group && other.metadata.name != definition.metadata.name {
                 let Names { plural, singular, short_names, kind, list_kind, .. } = &other.status.accepted_names;
@@ -163,6 +164,7 @@ fn set(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, S
     if !conditions.is_array() {
         *conditions = json!([]);
     }
+
     let existing = conditions.as_array_mut().into_iter().flatten();
     let known = existing.into_iter().find(|condition| condition["type"] == type_);
     let since = known
@@ -172,6 +174,7 @@ fn set(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, S
     let since = since.unwrap_or_else(|| meta::format_time(now).into());
     let condition =
         json!({"type": type_, "status": value, "lastTransitionTime": since, "reason": reason, "message": message});
+
     match known {
         Some(known) => *known = condition,
         None => {

@@ -21,19 +21,19 @@ use crate::registry::Kind;
 use skiff_json::{Map, Value};
 
 /// Sets defaults for unset fields. Idempotent.
-pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
-    apply_to_changes(kind, obj, &Value::Null);
+pub fn apply_defaults(kind: &Kind, object: &mut Value) {
+    apply_to_changes(kind, object, &Value::Null);
 }
 
-/// Like [`apply_defaults`], but may skip the objects that `obj` shares with the stored `old`.
-pub fn apply_to_changes(kind: &Kind, obj: &mut Value, old: &Value) {
+/// Like [`apply_defaults`], but may skip the objects that `object` shares with the stored `old`.
+pub fn apply_to_changes(kind: &Kind, object: &mut Value, old: &Value) {
     if let Some(schema) = kind.schema() {
-        schema.normalize_changes(obj, old);
+        schema.normalize_changes(object, old);
         if !kind.is_builtin() {
-            schema.fill(obj);
+            schema.fill(object);
         }
     }
-    if let Some(map) = obj.as_object_mut() {
+    if let Some(map) = object.as_object_mut() {
         kind.rules.defaults_of_changes(map, old);
     }
 }
@@ -75,15 +75,15 @@ mod tests {
     use crate::kinds;
     use skiff_json::json;
 
-    fn check(group: &str, plural: &str, mut obj: Value, expect: &[(&str, Value)]) {
+    fn check(group: &str, plural: &str, mut object: Value, expect: &[(&str, Value)]) {
         let kind = kinds::by_resource(group, "v1", plural).expect(plural);
-        apply_defaults(&kind, &mut obj);
+        apply_defaults(&kind, &mut object);
         for (pointer, want) in expect {
-            assert_eq!(obj.pointer(pointer), Some(want), "{pointer} of {obj}");
+            assert_eq!(object.pointer(pointer), Some(want), "{pointer} of {object}");
         }
-        let once = obj.clone();
-        apply_defaults(&kind, &mut obj);
-        assert_eq!(obj, once, "twice");
+        let once = object.clone();
+        apply_defaults(&kind, &mut object);
+        assert_eq!(object, once, "twice");
     }
 
     #[test]

@@ -72,6 +72,7 @@ fn pair_addresses(pod: &mut Map) {
         .and_then(Value::as_str)
         .unwrap_or("")
         .to_string();
+
     if !single.is_empty() && single != first {
         status.insert("podIPs".into(), json!([{"ip": single}]));
     } else if single.is_empty() && !first.is_empty() {

@@ -47,6 +47,7 @@ pub fn levels() -> Vec<Value> {
         let spec = limited(shares, lendable, json!({"type": "Queue", "queuing": queuing}));
         object("PriorityLevelConfiguration", name, spec)
     };
+
     let mut objects = vec![
         object("PriorityLevelConfiguration", "exempt", exempt),
         object("PriorityLevelConfiguration", "catch-all", limited(5, 0, json!({"type": "Reject"}))),
@@ -93,6 +94,7 @@ fn schema(
             rule[key] = Value::Array(rules);
         }
     }
+
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence, "rules": [rule],
     });

@@ -76,9 +76,10 @@ impl Classifier {
 /// A FlowSchema's conditions with `Dangling` updated, or `None` if it is unchanged.
 pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -> Option<Vec<Value>> {
     let level = meta::str_at(schema, &["spec", "priorityLevelConfiguration", "name"]);
-    let (status, reason, rest) = match level_exists {
-        true => ("False", "Found", "and it exists"),
-        false => ("True", "NotFound", "but there is no such object"),
+    let (status, reason, rest) = if level_exists {
+        ("False", "Found", "and it exists")
+    } else {
+        ("True", "NotFound", "but there is no such object")
     };
     let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {rest}");
 

@@ -46,6 +46,7 @@ impl PriorityLevel {
             meta::i64_at(object, &path).map(|number| u32::try_from(number).unwrap_or(0))
         };
         let queuing = |key: &str| number(&["limitResponse", "queuing", key]).unwrap_or(0);
+
         let limited = Limited {
             shares: number(&["nominalConcurrencyShares"]).unwrap_or(0),
             lendable_percent: number(&["lendablePercent"]).unwrap_or(0).min(100),
@@ -54,6 +55,7 @@ impl PriorityLevel {
             hand_size: queuing("handSize"),
             queue_length_max: queuing("queueLengthLimit"),
         };
+
         let is_exempt = meta::str_at(object, &["spec", "type"]) == "Exempt";
         let limited = (!is_exempt).then_some(limited);
         PriorityLevel { name: meta::name(object).into(), uid: meta::uid(object).into(), limited }
@@ -73,12 +75,14 @@ impl PriorityLevel {
         let limited = self.limited?;
         let part =
             |seats: u64, number: u64, total: u64| u32::try_from(seats.saturating_mul(number).div_ceil(total.max(1)));
+
         let nominal = part(seats.into(), limited.shares.into(), shares).unwrap_or(u32::MAX);
         let percent = |percent: u32| {
             let rounded = (u64::from(nominal) * u64::from(percent) + 50) / 100;
             u32::try_from(rounded).unwrap_or(u32::MAX)
         };
         let borrows = limited.borrowing_percent_max.map_or(u32::MAX, percent);
+
         Some(Limits {
             nominal,
             reserved: nominal - percent(limited.lendable_percent).min(nominal),

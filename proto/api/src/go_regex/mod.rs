@@ -59,15 +59,17 @@ impl GoRegex {
     /// The first `limit` matches.
     pub fn find_all(&self, text: &str, limit: usize) -> Vec<String> {
         let rewritten = self.rewrite(text);
+
         // Both texts have the same number of characters, but not of bytes.
         let mut original = text.chars();
-        let mut at = 0;
+        let mut offset = 0;
         let found = |found: regex_automata::Match| {
-            let skipped = rewritten[at..found.start()].chars().count();
-            at = found.end();
+            let skipped = rewritten[offset..found.start()].chars().count();
+            offset = found.end();
             original.by_ref().take(skipped).for_each(drop);
             original.by_ref().take(rewritten[found.range()].chars().count()).collect()
         };
+
         self.regex.find_iter(&*rewritten).take(limit).map(found).collect()
     }
 

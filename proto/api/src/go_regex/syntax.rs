@@ -167,6 +167,7 @@ fn numeric_escape(rest: &mut &str) -> Option<u32> {
         let (digits, after) = text[1..].split_at_checked(length)?;
         (digits, 16, after)
     };
+
     let code = u32::from_str_radix(digits, radix).ok()?;
     *rest = after;
     Some(code)

@@ -11,13 +11,13 @@ enum PathSegment {
 
 /// Splits a path such as `spec.containers[0].image` or `metadata.labels[app]` into segments.
 fn parts(path: &str) -> Vec<PathSegment> {
-    let mut found = Vec::new();
+    let mut segments = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
         if let Some(inner) = rest.strip_prefix('[') {
             let (name, after) = inner.split_once(']').unwrap_or((inner, ""));
             rest = after;
-            found.push(match (name.parse(), name.split_once('=')) {
+            segments.push(match (name.parse(), name.split_once('=')) {
                 (Ok(index), _) => PathSegment::Index(index),
                 (_, Some((key, value))) => PathSegment::Item(key.to_owned(), value.trim_matches('"').to_owned()),
                 _ => PathSegment::Key(name.to_owned()),
@@ -26,11 +26,11 @@ fn parts(path: &str) -> Vec<PathSegment> {
             let (name, after) = rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()));
             rest = after.strip_prefix('.').unwrap_or(after);
             if !name.is_empty() {
-                found.push(PathSegment::Key(name.to_owned()));
+                segments.push(PathSegment::Key(name.to_owned()));
             }
         }
     }
-    found
+    segments
 }
 
 /// A YAML line: its number, indentation and trimmed text.
@@ -48,13 +48,14 @@ pub fn line_of(text: &str, path: &str) -> Option<usize> {
         .map(|(number, line)| Line { number, indent: line.len() - line.trim_start().len(), text: line.trim() })
         .filter(|line| !line.text.is_empty() && !line.text.starts_with('#'))
         .collect();
-    let mut found = None;
+
+    let mut line_number = None;
     for part in parts(path) {
         let Some(next) = narrow(scope, &part) else { break };
-        found = next.0;
+        line_number = next.0;
         scope = next.1;
     }
-    found
+    line_number
 }
 
 /// Returns a segment's line within `scope`, and the lines nested under it.

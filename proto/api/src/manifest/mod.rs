@@ -121,6 +121,7 @@ fn expand(mut list: Document) -> Vec<Document> {
     // A custom resource can be called `AllowList` and have `items`, but a list has no name.
     let kind = kind.filter(|kind| kind.is_empty() || list.value["metadata"]["name"].is_null());
     let Some(kind) = kind.filter(|_| list.value["items"].is_array()) else { return vec![list] };
+
     let mut value = list.value.take();
     let items = value["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
     let document = |(index, mut item): (usize, Value)| {
@@ -145,6 +146,7 @@ fn split_json((mut line, text): (usize, String)) -> Vec<(usize, String)> {
         line += object.matches('\n').count();
         rest = after;
     }
+
     parts.push((line, rest.to_owned()));
     parts
 }

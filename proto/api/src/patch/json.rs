@@ -58,6 +58,7 @@ fn failure_message(doc: &Value, operation: &Value) -> String {
     let path = text("path");
     let from = text("from");
     let has_parent = parent(doc, path).is_some();
+
     match op {
         "add" | "remove" if !has_parent => {
             format!("{op} operation does not apply: doc is missing path: {path:?}: missing value")
@@ -273,6 +274,7 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Option<()> {
         *doc = value;
         return Some(());
     }
+
     let (tokens, last) = split(path)?;
     match parent_mut(doc, &tokens)? {
         Value::Object(map) => insert(map, last, value),

@@ -32,10 +32,12 @@ fn merge(target: &mut Value, patch: &Value) {
         *target = patch.clone();
         return;
     };
+
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
     let Value::Object(map) = target else { return };
+
     remove_nulled(map, members);
     for (key, value) in members.iter().filter(|(_, value)| !value.is_null()) {
         merge(map.entry(key.clone()).or_insert(Value::Null), value);

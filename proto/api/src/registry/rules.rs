@@ -33,9 +33,9 @@ pub struct KindFacts<'a> {
 
 impl KindFacts<'_> {
     /// Appends violations of the CRD schema. Values that are unchanged from `old` are allowed.
-    pub(crate) fn check_schema(&self, errs: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
+    pub(crate) fn check_schema(&self, errors: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
         if let Some(document) = self.document {
-            document.constraints().check(object, old, errs);
+            document.constraints().check(object, old, errors);
         }
     }
 }
@@ -154,10 +154,10 @@ pub trait Rules: Send + Sync + 'static {
     /// Validates an object's fields, except metadata.
     fn validate(&self, _errs: &mut Vec<FieldError>, _object: &Value) {}
 
-    /// Validates a new object's fields, for kinds with stricter rules on create. `errs` already contains the metadata
+    /// Validates a new object's fields, for kinds with stricter rules on create. `errors` already contains the metadata
     /// errors.
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        self.validate(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        self.validate(errors, object);
     }
 
     /// Update checks that are reported before the new object's errors.
@@ -170,22 +170,24 @@ pub trait Rules: Send + Sync + 'static {
     fn validate_status(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
     /// Runs all validation for a create.
-    fn validate_create(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, object: &Value) {
+    fn validate_create(&self, errors: &mut Vec<FieldError>, kind: KindFacts<'_>, object: &Value) {
         if kind.is_stored {
-            metadata::create(errs, kind.is_namespaced, object, self.name_rule());
+            metadata::create(errors, kind.is_namespaced, object, self.name_rule());
         }
-        kind.check_schema(errs, object, None);
-        self.validate_new(errs, object);
+        kind.check_schema(errors, object, None);
+        self.validate_new(errors, object);
     }
 
     /// Runs all validation for an update.
-    fn validate_update(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
-        metadata::update(errs, new, old);
+    fn validate_update(&self, errors: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
         if self.revalidates_metadata() && kind.document.is_none() {
-            metadata::revalidate(errs, new, self.name_rule());
+            metadata::revalidate(errors, new, self.name_rule());
         }
-        kind.check_schema(errs, new, Some(old));
-        self.validate_change(errs, new, old);
+
+        kind.check_schema(errors, new, Some(old));
+        self.validate_change(errors, new, old);
+
         let is_as_it_was = self.ratcheted().is_some_and(|field| {
             let mut old = old.clone();
             // The old object may lack defaults that were added later.
@@ -195,16 +197,17 @@ pub trait Rules: Send + Sync + 'static {
             new.get(field) == old.get(field)
         });
         if !is_as_it_was {
-            self.validate(errs, new);
+            self.validate(errors, new);
         }
-        self.validate_change_last(errs, new, old);
+
+        self.validate_change_last(errors, new, old);
     }
 
     /// Runs all validation for a `status` update.
-    fn validate_status_update(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
-        metadata::update(errs, new, old);
-        kind.check_schema(errs, new, Some(old));
-        self.validate_status(errs, new, old);
+    fn validate_status_update(&self, errors: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        kind.check_schema(errors, new, Some(old));
+        self.validate_status(errors, new, old);
     }
 
     // Deletion.

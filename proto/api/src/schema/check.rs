@@ -21,30 +21,30 @@ impl fmt::Display for UnknownField {
 
 impl TypeDef {
     /// Unknown fields, in the order of the document.
-    pub fn unknown_fields(&self, obj: &Value) -> Vec<UnknownField> {
+    pub fn unknown_fields(&self, object: &Value) -> Vec<UnknownField> {
         let mut found = Vec::new();
-        find_unknown(self, obj, None, &mut found);
+        find_unknown(self, object, None, &mut found);
         found
     }
 
     /// Removes unknown fields and returns them.
-    pub fn prune(&self, obj: &mut Value) -> Vec<UnknownField> {
-        let found = self.unknown_fields(obj);
+    pub fn prune(&self, object: &mut Value) -> Vec<UnknownField> {
+        let found = self.unknown_fields(object);
         if !found.is_empty() {
-            remove_unknown(self, obj);
+            remove_unknown(self, object);
         }
         found
     }
 
     /// The first type mismatch, as the Go decoder's message: `json: cannot unmarshal ...`.
-    pub fn type_error(&self, obj: &Value) -> Option<String> {
-        self.type_error_at(obj).map(|(_, message)| message)
+    pub fn type_error(&self, object: &Value) -> Option<String> {
+        self.type_error_at(object).map(|(_, message)| message)
     }
 
     /// Also returns the field's path (without indices or map keys), which some messages omit.
-    pub fn type_error_at(&self, obj: &Value) -> Option<(String, String)> {
+    pub fn type_error_at(&self, object: &Value) -> Option<(String, String)> {
         let mut at = DecodePosition { owner: short(&self.name), path: String::new() };
-        let message = object_error(self, obj, &mut at)?;
+        let message = object_error(self, object, &mut at)?;
         Some((at.path, message))
     }
 }
@@ -325,9 +325,9 @@ mod tests {
     #[test]
     fn unknown_fields_by_path() {
         let def = Schema::builtin("apps", "v1", "Deployment").expect("a type");
-        let mut obj = json!({"metadata": {"nothing": 1, "labels": {"any": "x"}}, "spec": {
+        let mut object = json!({"metadata": {"nothing": 1, "labels": {"any": "x"}}, "spec": {
             "template": {"spec": {"containers": [{"name": "a", "imagePulPolicy": "x", "resources": {"limits": {"cpu": 1}}}]}}, "foo": 1}});
-        let found: Vec<String> = def.unknown_fields(&obj).iter().map(|f| f.to_string()).collect();
+        let found: Vec<String> = def.unknown_fields(&object).iter().map(|f| f.to_string()).collect();
         assert_eq!(
             found,
             [
@@ -336,14 +336,14 @@ mod tests {
                 "unknown field \"spec.foo\""
             ]
         );
-        def.prune(&mut obj);
-        assert!(def.unknown_fields(&obj).is_empty());
+        def.prune(&mut object);
+        assert!(def.unknown_fields(&object).is_empty());
     }
 
     #[test]
     fn type_errors() {
         let def = Schema::builtin("", "v1", "Pod").expect("a type");
-        let check = |obj, expect: Option<&str>| assert_eq!(def.type_error(&obj).as_deref(), expect, "{obj}");
+        let check = |object, expect: Option<&str>| assert_eq!(def.type_error(&object).as_deref(), expect, "{object}");
         check(json!({"spec": {"containers": [{"ports": [{"containerPort": 80}]}]}}), None);
         check(
             json!({"spec": {"containers": [{"ports": [{"containerPort": "x"}]}]}}),

@@ -10,15 +10,15 @@ use skiff_types::quantity::Quantity;
 use skiff_types::{base64, meta};
 
 impl TypeDef {
-    /// Normalizes `obj`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.
-    pub fn normalize(&self, obj: &mut Value) {
-        self.normalize_changes(obj, &Value::Null);
+    /// Normalizes `object`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.
+    pub fn normalize(&self, object: &mut Value) {
+        self.normalize_changes(object, &Value::Null);
     }
 
-    /// Like [`TypeDef::normalize`], but skips the objects that `obj` shares with `before`, which is normalized.
-    pub fn normalize_changes(&self, obj: &mut Value, before: &Value) {
-        if let Some(normalized) = obj.as_object().and_then(|map| normalized_object(self, map, before)) {
-            *obj = Value::Object(normalized);
+    /// Like [`TypeDef::normalize`], but skips the objects that `object` shares with `before`, which is normalized.
+    pub fn normalize_changes(&self, object: &mut Value, before: &Value) {
+        if let Some(normalized) = object.as_object().and_then(|map| normalized_object(self, map, before)) {
+            *object = Value::Object(normalized);
         }
     }
 }
@@ -158,12 +158,12 @@ mod tests {
     use crate::schema::Schema;
     use skiff_json::{Value, json};
 
-    fn check(group: &str, kind: &str, mut obj: Value, expect: Value) {
+    fn check(group: &str, kind: &str, mut object: Value, expect: Value) {
         let def = Schema::builtin(group, "v1", kind).expect("a type");
-        def.normalize(&mut obj);
-        assert_eq!(obj, expect);
-        def.normalize(&mut obj);
-        assert_eq!(obj, expect, "twice");
+        def.normalize(&mut object);
+        assert_eq!(object, expect);
+        def.normalize(&mut object);
+        assert_eq!(object, expect, "twice");
     }
 
     #[test]

@@ -149,6 +149,7 @@ fn object(schema: &Value, path: &str, depth: usize) -> Result<TypeDef, NotStruct
         open: flag(schema, "x-kubernetes-preserve-unknown-fields"),
         ..TypeDef::default()
     };
+
     for (name, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
         let shape = shape(inner, &format!("{path}.properties.{name}"), depth + 1)?;
         let absent = Absent::Preserved { default: inner.get("default").cloned(), nullable: flag(inner, "nullable") };
@@ -156,6 +157,7 @@ fn object(schema: &Value, path: &str, depth: usize) -> Result<TypeDef, NotStruct
         field.required = required.contains(&name.as_str());
         def.fields.push(field);
     }
+
     if flag(schema, "x-kubernetes-embedded-resource") {
         add_standard_fields(&mut def);
     }
@@ -205,6 +207,7 @@ fn object_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotSt
 fn list_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructural> {
     let items = schema.get("items").ok_or_else(|| not_structural(path, "an array without items"))?;
     let item = shape(items, &format!("{path}.items"), depth + 1)?;
+
     let ownership = match text(schema, "x-kubernetes-list-type") {
         "set" => ListOwnership::Set,
         "map" => {

@@ -31,6 +31,7 @@ pub(crate) fn status(new: &mut Value, old: &Value) {
         .cloned()
         .collect();
     conditions.extend(verdicts.cloned());
+
     if !conditions.is_empty() {
         super::set_member(new, "status", "conditions", Some(json!(conditions)));
     } else if meta::at(new, &["status", "conditions"]).is_some() {

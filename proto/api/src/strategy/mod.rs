@@ -20,18 +20,20 @@ const NON_SPEC_FIELDS: &[&str] = &["apiVersion", "kind", "metadata", "status"];
 
 /// Prepares a new object for validation. `metadata.uid` and any generated name must already be set, because a Job's
 /// selector uses them.
-pub fn prepare_for_create(kind: &Kind, obj: &mut Value) {
+pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        meta::unset(obj, field);
+        meta::unset(object, field);
     }
+
     if kind.rules.generation() != Generation::Uncounted {
-        meta::set(obj, "generation", 1);
+        meta::set(object, "generation", 1);
     }
     if kind.has_status() && !kind.rules.allows_status_on_create() {
-        set_or_remove(obj, "status", None);
+        set_or_remove(object, "status", None);
     }
-    kind.rules.prepare_create(obj);
-    normalize(kind, obj, &Value::Null);
+
+    kind.rules.prepare_create(object);
+    normalize(kind, object, &Value::Null);
 }
 
 /// Restores the fields that an ordinary update must not change.
@@ -51,6 +53,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
 pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     kind.rules.prepare_status_update(new, old);
+
     if let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) {
         new.retain(|key, _| NON_SPEC_FIELDS.contains(&key.as_str()) || old.contains_key(key));
         for (key, value) in old.iter().filter(|(key, _)| !NON_SPEC_FIELDS.contains(&key.as_str())) {
@@ -59,6 +62,7 @@ pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
             }
         }
     }
+
     normalize(kind, new, old);
 }
 
@@ -73,6 +77,7 @@ pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
 pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
     let sent = std::mem::replace(new, old.clone());
     set_member(new, "spec", "resources", meta::at(&sent, &["spec", "resources"]).cloned());
+
     for list in ["containers", "initContainers"] {
         let wanted = meta::list_at(&sent, &["spec", list]);
         // Validation rejects a changed container list, so it must see the change.
@@ -87,6 +92,7 @@ pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
             }
         }
     }
+
     finish_pod_part(kind, new, &sent, old);
 }
 
@@ -111,6 +117,7 @@ fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
             None => meta::unset(new, key),
         }
     }
+
     normalize(kind, new, old);
     if new.get("spec") != old.get("spec") {
         meta::set(new, "generation", meta::generation(old).saturating_add(1));
@@ -118,8 +125,8 @@ fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
 }
 
 /// The deletion grace period in seconds. 0 deletes immediately. `requested` is the value in the request.
-pub fn grace_period(kind: &Kind, obj: &Value, requested: Option<i64>) -> i64 {
-    kind.rules.grace_period(obj, requested)
+pub fn grace_period(kind: &Kind, object: &Value, requested: Option<i64>) -> i64 {
+    kind.rules.grace_period(object, requested)
 }
 
 /// Whether a change increments `generation`.
@@ -132,8 +139,8 @@ fn bumps_generation(counted: Generation, new: &Value, old: &Value) -> bool {
     }
 }
 
-fn part<'a>(obj: &'a Value, path: &str) -> Option<&'a Value> {
-    path.split('.').try_fold(obj, |parent, key| parent.get(key))
+fn part<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+    path.split('.').try_fold(object, |parent, key| parent.get(key))
 }
 
 /// Preserves the UID, timestamps and generation.
@@ -165,17 +172,17 @@ pub(crate) fn keep_metadata(new: &mut Value, old: &Value, fields: &[&str]) {
     }
 }
 
-pub(crate) fn add_to_list(obj: &mut Value, path: &[&str; 2], item: &str) {
-    let mut list = meta::list_at(obj, path).to_vec();
+pub(crate) fn add_to_list(object: &mut Value, path: &[&str; 2], item: &str) {
+    let mut list = meta::list_at(object, path).to_vec();
     if !list.iter().any(|have| have == item) {
         list.push(item.into());
-        set_member(obj, path[0], path[1], Some(Value::Array(list)));
+        set_member(object, path[0], path[1], Some(Value::Array(list)));
     }
 }
 
-fn normalize(kind: &Kind, obj: &mut Value, before: &Value) {
+fn normalize(kind: &Kind, object: &mut Value, before: &Value) {
     if let Some(schema) = kind.schema() {
-        schema.normalize_changes(obj, before);
+        schema.normalize_changes(object, before);
     }
 }
 

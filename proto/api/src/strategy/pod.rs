@@ -6,11 +6,11 @@ use skiff_json::{Map, Value, json};
 use skiff_objects::pod_resources::qos_class;
 use skiff_types::meta;
 
-pub(crate) fn create(obj: &mut Value) {
+pub(crate) fn create(object: &mut Value) {
     let mut status = Map::new();
     status.insert("phase".into(), "Pending".into());
-    status.insert("qosClass".into(), qos_class(obj).into());
-    if !meta::list_at(obj, &["spec", "schedulingGates"]).is_empty() {
+    status.insert("qosClass".into(), qos_class(object).into());
+    if !meta::list_at(object, &["spec", "schedulingGates"]).is_empty() {
         status.insert(
             "conditions".into(),
             json!([{
@@ -18,13 +18,14 @@ pub(crate) fn create(obj: &mut Value) {
                 "status": "False",
                 "reason": "SchedulingGated",
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
-                "lastTransitionTime": meta::at(obj, &["metadata", "creationTimestamp"]),
+                "lastTransitionTime": meta::at(object, &["metadata", "creationTimestamp"]),
             }]),
         );
     }
-    set_or_remove(obj, "status", Some(Value::Object(status)));
-    merge_label_keys(obj);
-    copy_app_armor_annotations(obj);
+    set_or_remove(object, "status", Some(Value::Object(status)));
+
+    merge_label_keys(object);
+    copy_app_armor_annotations(object);
 }
 
 /// The key of a container's AppArmor annotation, without the container's name.
@@ -40,21 +41,21 @@ pub(crate) fn profile_of_annotation(annotation: &str) -> Option<Value> {
 }
 
 /// A container without an AppArmor profile gets the one of its annotation, unless the pod has the same.
-fn copy_app_armor_annotations(obj: &mut Value) {
+fn copy_app_armor_annotations(object: &mut Value) {
     const FIELD: [&str; 2] = ["securityContext", "appArmorProfile"];
-    let Some(annotations) = meta::annotations(obj)
+    let Some(annotations) = meta::annotations(object)
         .filter(|annotations| annotations.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX)))
         .cloned()
     else {
         return;
     };
-    if meta::str_at(obj, &["spec", "os", "name"]) == "windows" {
+    if meta::str_at(object, &["spec", "os", "name"]) == "windows" {
         return;
     }
 
-    let of_pod = obj.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
+    let of_pod = object.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
     for list in ["/spec/containers", "/spec/initContainers"] {
-        for container in obj.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+        for container in object.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let annotation = annotations.get(&format!("{APP_ARMOR_PREFIX}{}", meta::str_at(container, &["name"])));
             let profile = annotation
                 .and_then(Value::as_str)
@@ -69,15 +70,15 @@ fn copy_app_armor_annotations(obj: &mut Value) {
 
 /// Adds the `matchLabelKeys` of pod affinity terms and spread constraints to their selectors, using the pod's label
 /// values.
-fn merge_label_keys(obj: &mut Value) {
-    let labels = meta::labels(obj).cloned().unwrap_or_default();
+fn merge_label_keys(object: &mut Value) {
+    let labels = meta::labels(object).cloned().unwrap_or_default();
     for constraint in
-        obj.pointer_mut("/spec/topologySpreadConstraints").and_then(Value::as_array_mut).into_iter().flatten()
+        object.pointer_mut("/spec/topologySpreadConstraints").and_then(Value::as_array_mut).into_iter().flatten()
     {
         merge_term(constraint, &labels);
     }
 
-    let Some(affinity) = obj.pointer_mut("/spec/affinity").and_then(Value::as_object_mut) else { return };
+    let Some(affinity) = object.pointer_mut("/spec/affinity").and_then(Value::as_object_mut) else { return };
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(rules) = affinity.get_mut(kind).and_then(Value::as_object_mut) else { continue };
         for list in
@@ -99,9 +100,10 @@ fn merge_term(term: &mut Value, labels: &Map) {
         meta::list_at(term, &[name]).iter().filter_map(Value::as_str).map(str::to_string).collect::<Vec<_>>()
     };
     let matching_keys = keys("matchLabelKeys");
-    let differ = keys("mismatchLabelKeys");
+    let mismatching_keys = keys("mismatchLabelKeys");
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
-    for (keys, operator) in [(matching_keys, "In"), (differ, "NotIn")] {
+
+    for (keys, operator) in [(matching_keys, "In"), (mismatching_keys, "NotIn")] {
         for key in keys {
             let Some(value) = labels.get(&key) else { continue };
             let list = selector.entry("matchExpressions").or_insert_with(|| json!([]));

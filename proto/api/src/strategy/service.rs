@@ -9,9 +9,9 @@ use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::collections::{HashMap, HashSet};
 
-pub(crate) fn create(obj: &mut Value) {
-    set_or_remove(obj, "status", None);
-    pair_cluster_ips(obj, None);
+pub(crate) fn create(object: &mut Value) {
+    set_or_remove(object, "status", None);
+    pair_cluster_ips(object, None);
 }
 
 pub(crate) fn update(new: &mut Value, old: &Value) {
@@ -20,24 +20,24 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
     pair_cluster_ips(new, Some(old));
 }
 
-fn kind(obj: &Value) -> &str {
-    meta::str_at(obj, &["spec", "type"])
+fn kind(object: &Value) -> &str {
+    meta::str_at(object, &["spec", "type"])
 }
 
-fn has_node_ports(obj: &Value) -> bool {
-    matches!(kind(obj), "NodePort" | "LoadBalancer")
+fn has_node_ports(object: &Value) -> bool {
+    matches!(kind(object), "NodePort" | "LoadBalancer")
 }
 
-fn has_cluster_ip(obj: &Value) -> bool {
-    kind(obj) != "ExternalName"
+fn has_cluster_ip(object: &Value) -> bool {
+    kind(object) != "ExternalName"
 }
 
-fn spec_text<'a>(obj: &'a Value, key: &str) -> &'a str {
-    meta::str_at(obj, &["spec", key])
+fn spec_text<'a>(object: &'a Value, key: &str) -> &'a str {
+    meta::str_at(object, &["spec", key])
 }
 
-fn needs_health_port(obj: &Value) -> bool {
-    kind(obj) == "LoadBalancer" && spec_text(obj, "externalTrafficPolicy") == "Local"
+fn needs_health_port(object: &Value) -> bool {
+    kind(object) == "LoadBalancer" && spec_text(object, "externalTrafficPolicy") == "Local"
 }
 
 /// Preserves allocated values that the client omitted, so that a PUT of a plain manifest works.
@@ -77,8 +77,9 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 /// When the type changes, drops unmodified fields that only the old type supports.
 fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     let is_untouched = |new: &Value, key: &str| meta::at(new, &["spec", key]) == meta::at(old, &["spec", key]);
-    let needs_external_policy = |obj: &Value| {
-        has_node_ports(obj) || kind(obj) == "ClusterIP" && !meta::list_at(obj, &["spec", "externalIPs"]).is_empty()
+    let needs_external_policy = |object: &Value| {
+        has_node_ports(object)
+            || kind(object) == "ClusterIP" && !meta::list_at(object, &["spec", "externalIPs"]).is_empty()
     };
 
     if has_cluster_ip(old) && !has_cluster_ip(new) && is_untouched(new, "clusterIP") {
@@ -127,8 +128,8 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
 
 /// `clusterIP` is the first of `clusterIPs`. A client may set or clear either.
 fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
-    let first = |obj: &Value| {
-        meta::list_at(obj, &["spec", "clusterIPs"]).first().and_then(Value::as_str).unwrap_or("").to_string()
+    let first = |object: &Value| {
+        meta::list_at(object, &["spec", "clusterIPs"]).first().and_then(Value::as_str).unwrap_or("").to_string()
     };
     let single = spec_text(new, "clusterIP").to_string();
     let Some(old) = old else {

@@ -50,8 +50,8 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         for kind in kinds::builtin().served() {
             let odd = [skiff_json::json!({}), skiff_json::json!({"metadata": 1, "spec": [], "status": "x"})];
-            for obj in odd {
-                assert_eq!(columns(kind).len(), row(kind, &obj, now).len(), "{}", kind.kind);
+            for object in odd {
+                assert_eq!(columns(kind).len(), row(kind, &object, now).len(), "{}", kind.kind);
             }
         }
     }

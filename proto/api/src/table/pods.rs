@@ -21,10 +21,11 @@ pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let state = State::of(pod);
     let mut restarts = state.restarts.count.to_string();
     if state.restarts.count != 0
-        && let Some(at) = state.restarts.last
+        && let Some(last_restart) = state.restarts.last
     {
-        restarts = format!("{restarts} ({} ago)", human_duration(now.duration_since(at).as_secs()));
+        restarts = format!("{restarts} ({} ago)", human_duration(now.duration_since(last_restart).as_secs()));
     }
+
     vec![
         format!("{}/{}", state.ready, state.total).into(),
         state.summary.into(),

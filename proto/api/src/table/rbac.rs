@@ -14,11 +14,11 @@ pub(crate) const BINDING: &[Spec] = &[
     ("ServiceAccounts", "string", 1, "Service accounts in the binding"),
 ];
 
-pub(crate) fn binding(obj: &Value, now: Timestamp) -> Vec<Value> {
-    let role = format!("{}/{}", meta::str_at(obj, &["roleRef", "kind"]), meta::str_at(obj, &["roleRef", "name"]));
+pub(crate) fn binding(object: &Value, now: Timestamp) -> Vec<Value> {
+    let role = format!("{}/{}", meta::str_at(object, &["roleRef", "kind"]), meta::str_at(object, &["roleRef", "name"]));
     let subjects = |kind: &str| {
         let subjects =
-            meta::list_at(obj, &["subjects"]).iter().filter(|subject| meta::str_at(subject, &["kind"]) == kind);
+            meta::list_at(object, &["subjects"]).iter().filter(|subject| meta::str_at(subject, &["kind"]) == kind);
         let named = subjects.map(|subject| match kind {
             "ServiceAccount" => {
                 format!("{}/{}", meta::str_at(subject, &["namespace"]), meta::str_at(subject, &["name"]))
@@ -27,5 +27,5 @@ pub(crate) fn binding(obj: &Value, now: Timestamp) -> Vec<Value> {
         });
         Value::from(named.collect::<Vec<_>>().join(", "))
     };
-    vec![role.into(), age(obj, now), subjects("User"), subjects("Group"), subjects("ServiceAccount")]
+    vec![role.into(), age(object, now), subjects("User"), subjects("Group"), subjects("ServiceAccount")]
 }

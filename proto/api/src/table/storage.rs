@@ -5,8 +5,8 @@ use skiff_json::Value;
 use skiff_types::meta;
 use skiff_types::quantity::Quantity;
 
-pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
-    let modes = meta::list_at(obj, path).iter().filter_map(Value::as_str);
+pub(crate) fn access_modes(object: &Value, path: &[&str]) -> Value {
+    let modes = meta::list_at(object, path).iter().filter_map(Value::as_str);
     let short = |mode| match mode {
         "ReadWriteOnce" => "RWO",
         "ReadOnlyMany" => "ROX",
@@ -14,6 +14,7 @@ pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
         "ReadWriteOncePod" => "RWOP",
         other => other,
     };
+
     let mut abbreviations: Vec<&str> = Vec::new();
     for mode in modes.map(short) {
         if !abbreviations.contains(&mode) {
@@ -23,10 +24,14 @@ pub(crate) fn access_modes(obj: &Value, path: &[&str]) -> Value {
     abbreviations.join(",").into()
 }
 
-pub(crate) fn size(obj: &Value, path: &[&str]) -> Value {
-    meta::at(obj, path).and_then(Quantity::from_value).map(|quantity| quantity.to_string()).unwrap_or_default().into()
+pub(crate) fn size(object: &Value, path: &[&str]) -> Value {
+    meta::at(object, path)
+        .and_then(Quantity::from_value)
+        .map(|quantity| quantity.to_string())
+        .unwrap_or_default()
+        .into()
 }
 
-pub(crate) fn phase(obj: &Value) -> Value {
-    if meta::is_being_deleted(obj) { "Terminating".into() } else { text(obj, &["status", "phase"]) }
+pub(crate) fn phase(object: &Value) -> Value {
+    if meta::is_being_deleted(object) { "Terminating".into() } else { text(object, &["status", "phase"]) }
 }

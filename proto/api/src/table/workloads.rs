@@ -15,19 +15,19 @@ pub(crate) const REPLICAS: &[Spec] = &[
     SELECTOR,
 ];
 
-pub(crate) fn replicas(obj: &Value, now: Timestamp, selector: Value) -> Vec<Value> {
-    let [names, images] = template_containers(obj);
+pub(crate) fn replicas(object: &Value, now: Timestamp, selector: Value) -> Vec<Value> {
+    let [names, images] = template_containers(object);
     vec![
-        number(obj, &["spec", "replicas"]).into(),
-        number(obj, &["status", "replicas"]).into(),
-        number(obj, &["status", "readyReplicas"]).into(),
-        age(obj, now),
+        number(object, &["spec", "replicas"]).into(),
+        number(object, &["status", "replicas"]).into(),
+        number(object, &["status", "readyReplicas"]).into(),
+        age(object, now),
         names,
         images,
         selector,
     ]
 }
 
-pub(crate) fn ready_of_desired(obj: &Value) -> Value {
-    format!("{}/{}", number(obj, &["status", "readyReplicas"]), number(obj, &["spec", "replicas"])).into()
+pub(crate) fn ready_of_desired(object: &Value) -> Value {
+    format!("{}/{}", number(object, &["status", "readyReplicas"]), number(object, &["spec", "replicas"])).into()
 }

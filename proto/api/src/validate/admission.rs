@@ -23,95 +23,100 @@ const ANNOTATIONS_MAX: usize = 20;
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 
 /// Validates the fields common to both policy kinds and returns the variables available to expressions.
-fn policy(errs: &mut Errors, spec: &Value, at: &Path) -> Declarations<'static> {
-    required_one_of(errs, spec, "failurePolicy", at, &["Fail", "Ignore"]);
+fn policy(errors: &mut Errors, spec: &Value, path: &Path) -> Declarations<'static> {
+    required_one_of(errors, spec, "failurePolicy", path, &["Fail", "Ignore"]);
 
     let mut names = policy_declarations();
     if let Some(kind) = some(spec, "paramKind") {
         names.push(("params".into(), Type::Dyn));
-        param_kind(errs, kind, &at.child("paramKind"));
+        param_kind(errors, kind, &path.child("paramKind"));
     }
 
     match some(spec, "matchConstraints") {
-        None => errs.push(FieldError::required(at.child("matchConstraints"), "")),
+        None => errors.push(FieldError::required(path.child("matchConstraints"), "")),
         Some(constraints) => {
-            let at = at.child("matchConstraints");
-            resources(errs, constraints, &at);
+            let constraints_path = path.child("matchConstraints");
+            resources(errors, constraints, &constraints_path);
             if list(constraints, "resourceRules").is_empty() {
-                errs.push(FieldError::required(at.child("resourceRules"), ""));
+                errors.push(FieldError::required(constraints_path.child("resourceRules"), ""));
             }
         }
     }
 
-    conditions(errs, list(spec, "matchConditions"), &names, &at.child("matchConditions"));
-    variables(errs, list(spec, "variables"), &mut names, &at.child("variables"));
+    conditions(errors, list(spec, "matchConditions"), &names, &path.child("matchConditions"));
+    variables(errors, list(spec, "variables"), &mut names, &path.child("variables"));
     names
 }
 
-pub(crate) fn validating(errs: &mut Errors, object: &Value) {
-    let at = Path::new("spec");
+pub(crate) fn validating(errors: &mut Errors, object: &Value) {
+    let path = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let names = policy(errs, spec, &at);
+    let names = policy(errors, spec, &path);
 
     let validations = list(spec, "validations");
     let annotations = list(spec, "auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         for key in ["validations", "auditAnnotations"] {
             let detail = "validations or auditAnnotations must contain at least one item";
-            errs.push(FieldError::required(at.child(key), detail));
+            errors.push(FieldError::required(path.child(key), detail));
         }
     }
     for (i, entry) in validations.iter().enumerate() {
-        validation(errs, entry, &names, &at.child("validations").index(i));
+        validation(errors, entry, &names, &path.child("validations").index(i));
     }
 
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        errs.push(FieldError::invalid(at.child("auditAnnotations"), annotations.to_vec(), detail));
+        errors.push(FieldError::invalid(path.child("auditAnnotations"), annotations.to_vec(), detail));
     }
 
     let name = skiff_types::meta::name(object);
     let mut keys = HashSet::new();
     for (i, annotation) in annotations.iter().enumerate() {
-        let at = at.child("auditAnnotations").index(i);
+        let annotation_path = path.child("auditAnnotations").index(i);
         let key = text(annotation, "key");
-        invalid_all(errs, &at.child("key"), format!("{name}/{key}"), names::qualified_name(&format!("{name}/{key}")));
+        invalid_all(
+            errors,
+            &annotation_path.child("key"),
+            format!("{name}/{key}"),
+            names::qualified_name(&format!("{name}/{key}")),
+        );
 
-        let at_value = at.child("valueExpression");
+        let at_value = annotation_path.child("valueExpression");
         let value = text(annotation, "valueExpression");
         if value.trim().is_empty() {
-            errs.push(FieldError::required(at_value, "valueExpression is not specified"));
+            errors.push(FieldError::required(at_value, "valueExpression is not specified"));
         } else if value.trim().len() > ANNOTATION_BYTES_MAX {
             let detail = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
-            errs.push(FieldError::required(at_value, detail));
+            errors.push(FieldError::required(at_value, detail));
         } else {
-            expression(errs, value, &names, ExpectedType::TextOrNull, &at_value);
+            expression(errors, value, &names, ExpectedType::TextOrNull, &at_value);
         }
 
         if !keys.insert(key) {
-            errs.push(FieldError::duplicate(at.child("key"), key));
+            errors.push(FieldError::duplicate(annotation_path.child("key"), key));
         }
     }
 }
 
-pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
-    let at = Path::new("spec");
+pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
+    let path = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let names = policy(errs, spec, &at);
-    required_one_of(errs, spec, "reinvocationPolicy", &at, &["IfNeeded", "Never"]);
-    mutable_operations(errs, spec, "matchConstraints");
+    let names = policy(errors, spec, &path);
+    required_one_of(errors, spec, "reinvocationPolicy", &path, &["IfNeeded", "Never"]);
+    mutable_operations(errors, spec, "matchConstraints");
 
     let mutations = list(spec, "mutations");
     if mutations.is_empty() {
-        errs.push(FieldError::required(at.child("mutations"), "mutations must contain at least one item"));
+        errors.push(FieldError::required(path.child("mutations"), "mutations must contain at least one item"));
     }
     for (i, mutation) in mutations.iter().enumerate() {
-        let at = at.child("mutations").index(i);
+        let mutation_path = path.child("mutations").index(i);
         let (patch_field, other, expected_type) = match text(mutation, "patchType") {
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ExpectedType::Object),
             "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpectedType::JsonPatch),
             _ => {
-                required_one_of(errs, mutation, "patchType", &at, &["ApplyConfiguration", "JSONPatch"]);
+                required_one_of(errors, mutation, "patchType", &mutation_path, &["ApplyConfiguration", "JSONPatch"]);
                 continue;
             }
         };
@@ -119,39 +124,43 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
         let patch_type = text(mutation, "patchType");
         if some(mutation, other).is_some() {
             let detail = format!("must not be specified when patchType is {patch_type}");
-            errs.push(FieldError::invalid(at.child(other), mutation[other].clone(), detail));
+            errors.push(FieldError::invalid(mutation_path.child(other), mutation[other].clone(), detail));
         }
         let Some(part) = some(mutation, patch_field) else {
-            errs.push(FieldError::required(
-                at.child(patch_field),
+            errors.push(FieldError::required(
+                mutation_path.child(patch_field),
                 format!("must be specified when patchType is {patch_type}"),
             ));
             continue;
         };
 
-        let at = at.child(patch_field).child("expression");
+        let expression_path = mutation_path.child(patch_field).child("expression");
         match text(part, "expression") {
-            empty if empty.trim().is_empty() => errs.push(FieldError::required(at, "expression is not specified")),
-            source => expression(errs, source, &names, expected_type, &at),
+            empty if empty.trim().is_empty() => {
+                errors.push(FieldError::required(expression_path, "expression is not specified"))
+            }
+            source => expression(errors, source, &names, expected_type, &expression_path),
         }
     }
 }
 
 /// A deletion has no object to mutate.
-fn mutable_operations(errs: &mut Errors, spec: &Value, key: &str) {
+fn mutable_operations(errors: &mut Errors, spec: &Value, key: &str) {
     const MUTABLE: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
     let operations = list(field(spec, key), "resourceRules").iter().flat_map(|rule| strings(rule, "operations"));
     for operation in operations.filter(|operation| !MUTABLE.contains(operation)) {
-        errs.push(FieldError::not_supported(format!("spec.{key}.resourceRules.operations"), operation, &MUTABLE));
+        errors.push(FieldError::not_supported(format!("spec.{key}.resourceRules.operations"), operation, &MUTABLE));
     }
 }
 
-pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
+pub(crate) fn policy_status(errors: &mut Errors, object: &Value) {
     let status = field(object, "status");
     let path = Path::new("status");
-    for (warning, at) in indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking")) {
-        required(errs, warning, "warning", &at);
-        required_formatted(errs, warning, "fieldRef", &at, |path| {
+    for (warning, warning_path) in
+        indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking"))
+    {
+        required(errors, warning, "warning", &warning_path);
+        required_formatted(errors, warning, "fieldRef", &warning_path, |path| {
             // These may be part of a name, but cannot start the path or follow a recursive descent.
             const INNER: [char; 4] = ['/', ':', '*', '%'];
             let is_path = path.chars().all(|character| {
@@ -160,98 +169,103 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
             if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
         });
     }
-    super::conditions::standard(errs, status, &path);
+
+    super::conditions::standard(errors, status, &path);
 }
 
-fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
-    if required(errs, kind, "apiVersion", at) {
+fn param_kind(errors: &mut Errors, kind: &Value, path: &Path) {
+    if required(errors, kind, "apiVersion", path) {
         let api_version = text(kind, "apiVersion");
-        let at = at.child("apiVersion");
+        let api_version_path = path.child("apiVersion");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         if version.contains('/') {
-            errs.push(FieldError::invalid(&at, api_version, format!("unexpected GroupVersion string: {api_version}")));
+            errors.push(FieldError::invalid(
+                &api_version_path,
+                api_version,
+                format!("unexpected GroupVersion string: {api_version}"),
+            ));
         } else {
             if !group.is_empty() {
-                invalid_all(errs, &at, group, names::dns1123_subdomain(group));
+                invalid_all(errors, &api_version_path, group, names::dns1123_subdomain(group));
             }
-            invalid_all(errs, &at, version, names::dns1035_label(version));
+            invalid_all(errors, &api_version_path, version, names::dns1035_label(version));
         }
     }
 
-    if required(errs, kind, "kind", at) {
+    if required(errors, kind, "kind", path) {
         let kind_name = text(kind, "kind");
         let problems = names::dns1035_label(&kind_name.to_lowercase());
         if !problems.is_empty() {
             let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
-            errs.push(FieldError::invalid(at.child("kind"), kind_name, detail));
+            errors.push(FieldError::invalid(path.child("kind"), kind_name, detail));
         }
     }
 }
 
 /// `MatchResources`.
-fn resources(errs: &mut Errors, resources: &Value, at: &Path) {
-    one_of_if_set(errs, resources, "matchPolicy", at, &["Equivalent", "Exact"]);
+fn resources(errors: &mut Errors, resources: &Value, path: &Path) {
+    one_of_if_set(errors, resources, "matchPolicy", path, &["Equivalent", "Exact"]);
     for key in ["namespaceSelector", "objectSelector"] {
         if let Some(selector) = some(resources, key) {
-            label_selector(errs, selector, &at.child(key));
+            label_selector(errors, selector, &path.child(key));
         }
     }
     for key in ["resourceRules", "excludeResourceRules"] {
         for (i, rule) in list(resources, key).iter().enumerate() {
-            resource_rule(errs, rule, &at.child(key).index(i));
+            resource_rule(errors, rule, &path.child(key).index(i));
         }
     }
 }
 
 /// Validates a resource rule of a webhook or policy.
-pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
+pub(crate) fn resource_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let mut seen = HashSet::new();
     for (i, name) in list(rule, "resourceNames").iter().enumerate() {
         let name = name.as_str().unwrap_or_default();
-        let at = at.child("resourceNames").index(i);
-        invalid_all(errs, &at, name, names::path_segment(name));
+        let name_path = path.child("resourceNames").index(i);
+        invalid_all(errors, &name_path, name, names::path_segment(name));
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(&at, name));
+            errors.push(FieldError::duplicate(&name_path, name));
         }
     }
 
     let operations = list(rule, "operations");
     if operations.is_empty() {
-        errs.push(FieldError::required(at.child("operations"), ""));
+        errors.push(FieldError::required(path.child("operations"), ""));
     }
     if operations.len() > 1 && operations.iter().any(|operation| operation == "*") {
         let detail = "if '*' is present, must not specify other operations";
-        errs.push(FieldError::invalid(at.child("operations"), operations.to_vec(), detail));
+        errors.push(FieldError::invalid(path.child("operations"), operations.to_vec(), detail));
     }
     for (i, operation) in operations.iter().enumerate() {
         let name = operation.as_str().unwrap_or_default();
         if !OPERATIONS.contains(&name) {
-            errs.push(FieldError::not_supported(at.child("operations").index(i), name, &OPERATIONS));
+            errors.push(FieldError::not_supported(path.child("operations").index(i), name, &OPERATIONS));
         }
     }
 
     for key in ["apiGroups", "apiVersions", "resources"] {
         let values = list(rule, key);
-        let at = at.child(key);
+        let list_path = path.child(key);
         if values.is_empty() {
-            errs.push(FieldError::required(&at, ""));
+            errors.push(FieldError::required(&list_path, ""));
         }
         if key != "resources" && values.len() > 1 && values.iter().any(|entry| entry == "*") {
             let noun = if key == "apiGroups" { "API groups" } else { "API versions" };
             let detail = format!("if '*' is present, must not specify other {noun}");
-            errs.push(FieldError::invalid(&at, values.to_vec(), detail));
+            errors.push(FieldError::invalid(&list_path, values.to_vec(), detail));
         }
         for (i, _) in values.iter().enumerate().filter(|(_, entry)| key != "apiGroups" && *entry == "") {
-            errs.push(FieldError::required(at.index(i), ""));
+            errors.push(FieldError::required(list_path.index(i), ""));
         }
     }
 
-    wildcards(errs, list(rule, "resources"), &at.child("resources"));
-    one_of_if_set(errs, rule, "scope", at, &["*", "Cluster", "Namespaced"]);
+    wildcards(errors, list(rule, "resources"), &path.child("resources"));
+    one_of_if_set(errors, rule, "scope", path, &["*", "Cluster", "Namespaced"]);
 }
 
 /// Rejects resources that a wildcard in the same list already covers.
-fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
+fn wildcards(errors: &mut Errors, resources: &[Value], path: &Path) {
     let names: Vec<&str> = resources.iter().map(|entry| entry.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
     for (i, resource) in names.iter().enumerate() {
@@ -259,7 +273,7 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
         for covering in [format!("{parent}/*"), format!("*/{sub}")] {
             if seen.contains(covering.as_str()) {
                 let detail = format!("if '{covering}' is present, must not specify {resource}");
-                errs.push(FieldError::invalid(at.index(i), *resource, detail));
+                errors.push(FieldError::invalid(path.index(i), *resource, detail));
             }
         }
         seen.insert(*resource);
@@ -267,163 +281,164 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
 
     if names.len() > 1 && names.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
-        errs.push(FieldError::invalid(at, resources.to_vec(), detail));
+        errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
 
     // Upstream checks only the last resource without a subresource.
     let last = names.iter().rfind(|entry| !entry.is_empty() && !entry.contains('/'));
     if names.contains(&"*") && last.is_some_and(|entry| *entry != "*") {
         let detail = "if '*' is present, must not specify other resources without subresources";
-        errs.push(FieldError::invalid(at, resources.to_vec(), detail));
+        errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
 }
 
 /// Validates the match conditions of a policy or webhook against the given variables.
-pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Declarations<'_>, at: &Path) {
+pub(crate) fn conditions(errors: &mut Errors, conditions: &[Value], names: &Declarations<'_>, path: &Path) {
     if conditions.len() > CONDITIONS_MAX {
-        errs.push(FieldError::too_many(at, conditions.len(), CONDITIONS_MAX));
+        errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let at = at.index(i);
+        let condition_path = path.index(i);
         let name = text(condition, "name");
         match text(condition, "expression").trim() {
-            "" => errs.push(FieldError::required(at.child("expression"), "")),
-            source => expression(errs, source, names, ExpectedType::Bool, &at.child("expression")),
+            "" => errors.push(FieldError::required(condition_path.child("expression"), "")),
+            source => expression(errors, source, names, ExpectedType::Bool, &condition_path.child("expression")),
         }
-        if required(errs, condition, "name", &at) {
-            invalid_all(errs, &at.child("name"), name, names::qualified_name(name));
+        if required(errors, condition, "name", &condition_path) {
+            invalid_all(errors, &condition_path.child("name"), name, names::qualified_name(name));
             if !seen.insert(name) {
-                errs.push(FieldError::duplicate(at.child("name"), name));
+                errors.push(FieldError::duplicate(condition_path.child("name"), name));
             }
         }
     }
 }
 
-fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_>, at: &Path) {
+fn variables(errors: &mut Errors, variables: &[Value], names: &mut Declarations<'_>, path: &Path) {
     let mut seen = HashSet::new();
     for (i, variable) in variables.iter().enumerate() {
-        let at = at.index(i);
+        let variable_path = path.index(i);
         let name = text(variable, "name");
         let is_name = !name.starts_with(|character: char| character.is_ascii_digit())
             && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
         if name.trim().is_empty() {
-            errs.push(FieldError::required(at.child("name"), "name is not specified"));
+            errors.push(FieldError::required(variable_path.child("name"), "name is not specified"));
         } else if !is_name {
-            errs.push(FieldError::invalid(at.child("name"), name, "name is not a valid CEL identifier"));
+            errors.push(FieldError::invalid(variable_path.child("name"), name, "name is not a valid CEL identifier"));
         } else if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errors.push(FieldError::duplicate(variable_path.child("name"), name));
         }
 
         match text(variable, "expression") {
             empty if empty.trim().is_empty() => {
-                errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
+                errors.push(FieldError::required(variable_path.child("expression"), "expression is not specified"));
             }
             source => {
                 if let Some(error) = add_variable(names, name, source) {
-                    errs.push(FieldError::invalid(at.child("expression"), source, error));
+                    errors.push(FieldError::invalid(variable_path.child("expression"), source, error));
                 }
             }
         }
     }
 }
 
-fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, at: &Path) {
+fn validation(errors: &mut Errors, validation: &Value, names: &Declarations<'_>, path: &Path) {
     match text(validation, "expression") {
         empty if empty.trim().is_empty() => {
-            errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
+            errors.push(FieldError::required(path.child("expression"), "expression is not specified"));
         }
-        source => expression(errs, source, names, ExpectedType::Bool, &at.child("expression")),
+        source => expression(errors, source, names, ExpectedType::Bool, &path.child("expression")),
     }
 
     match text(validation, "messageExpression") {
         "" => {}
         blank if blank.trim().is_empty() => {
             let detail = "must be non-empty if specified";
-            errs.push(FieldError::invalid(at.child("messageExpression"), blank, detail));
+            errors.push(FieldError::invalid(path.child("messageExpression"), blank, detail));
         }
         source => {
             let names = names.iter().filter(|(name, _)| !name.starts_with("authorizer")).cloned().collect();
-            expression(errs, source, &names, ExpectedType::Text, &at.child("messageExpression"));
+            expression(errors, source, &names, ExpectedType::Text, &path.child("messageExpression"));
         }
     }
 
     let message = text(validation, "message");
     if !message.is_empty() && message.trim().is_empty() {
-        errs.push(FieldError::invalid(at.child("message"), message, "message must be non-empty if specified"));
+        errors.push(FieldError::invalid(path.child("message"), message, "message must be non-empty if specified"));
     } else if message.trim().contains(['\n', '\r']) {
-        errs.push(FieldError::invalid(at.child("message"), message, "message must not contain line breaks"));
+        errors.push(FieldError::invalid(path.child("message"), message, "message must not contain line breaks"));
     }
-    one_of_if_set(errs, validation, "reason", at, &REASONS);
+    one_of_if_set(errors, validation, "reason", path, &REASONS);
 }
 
-fn expression(errs: &mut Errors, text: &str, names: &Declarations<'_>, form: ExpectedType, at: &Path) {
+fn expression(errors: &mut Errors, text: &str, names: &Declarations<'_>, form: ExpectedType, path: &Path) {
     if let Some(error) = compile_error(text, names, form) {
-        errs.push(FieldError::invalid(at, text, error));
+        errors.push(FieldError::invalid(path, text, error));
     }
 }
 
 /// Validates a binding of either policy kind. Only validating bindings have actions.
-pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
-    let at = Path::new("spec");
+pub(crate) fn binding(errors: &mut Errors, object: &Value, has_actions: bool) {
+    let path = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    if required(errs, spec, "policyName", &at) {
+    if required(errors, spec, "policyName", &path) {
         let name = text(spec, "policyName");
-        invalid_all(errs, &at.child("policyName"), name, names::dns1123_subdomain(name));
+        invalid_all(errors, &path.child("policyName"), name, names::dns1123_subdomain(name));
     }
     if let Some(param) = some(spec, "paramRef") {
-        param_ref(errs, param, &at.child("paramRef"));
+        param_ref(errors, param, &path.child("paramRef"));
     }
     if let Some(match_resources) = some(spec, "matchResources") {
-        resources(errs, match_resources, &at.child("matchResources"));
+        resources(errors, match_resources, &path.child("matchResources"));
     }
     if has_actions {
-        actions(errs, list(spec, "validationActions"), &at.child("validationActions"));
+        actions(errors, list(spec, "validationActions"), &path.child("validationActions"));
     } else {
-        mutable_operations(errs, spec, "matchResources");
+        mutable_operations(errors, spec, "matchResources");
     }
 }
 
-fn param_ref(errs: &mut Errors, param: &Value, at: &Path) {
+fn param_ref(errors: &mut Errors, param: &Value, path: &Path) {
     let name = text(param, "name");
     let selector = some(param, "selector");
     if !name.is_empty() {
-        invalid_all(errs, &at.child("name"), name, names::path_segment(name));
+        invalid_all(errors, &path.child("name"), name, names::path_segment(name));
     }
     if let Some(selector) = selector {
-        label_selector(errs, selector, &at.child("selector"));
+        label_selector(errors, selector, &path.child("selector"));
     }
 
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
             let detail = "name and selector are mutually exclusive";
-            errs.extend(["name", "selector"].map(|key| FieldError::forbidden(at.child(key), detail)));
+            errors.extend(["name", "selector"].map(|key| FieldError::forbidden(path.child(key), detail)));
         }
-        (true, None) => errs.push(FieldError::required(at, "one of name or selector must be specified")),
+        (true, None) => errors.push(FieldError::required(path, "one of name or selector must be specified")),
         _ => {}
     }
 
-    if required(errs, param, "parameterNotFoundAction", at) {
-        one_of(errs, param, "parameterNotFoundAction", at, &["Allow", "Deny"]);
+    if required(errors, param, "parameterNotFoundAction", path) {
+        one_of(errors, param, "parameterNotFoundAction", path, &["Allow", "Deny"]);
     }
 }
 
-fn actions(errs: &mut Errors, actions: &[Value], at: &Path) {
+fn actions(errors: &mut Errors, actions: &[Value], path: &Path) {
     let mut seen = HashSet::new();
     for (i, action) in actions.iter().enumerate() {
         let name = action.as_str().unwrap_or_default();
         if !ACTIONS.contains(&name) {
-            errs.push(FieldError::not_supported(at.index(i), name, &ACTIONS));
+            errors.push(FieldError::not_supported(path.index(i), name, &ACTIONS));
         }
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.index(i), name));
+            errors.push(FieldError::duplicate(path.index(i), name));
         }
     }
+
     if seen.contains("Deny") && seen.contains("Warn") {
         let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
-        errs.push(FieldError::invalid(at, actions.to_vec(), detail));
+        errors.push(FieldError::invalid(path, actions.to_vec(), detail));
     }
     if actions.is_empty() {
-        errs.push(FieldError::required(at, "at least one validation action is required"));
+        errors.push(FieldError::required(path, "at least one validation action is required"));
     }
 }

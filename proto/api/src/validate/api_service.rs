@@ -10,7 +10,7 @@ use skiff_types::meta::{self, names};
 const GROUP_PRIORITY_MAX: i64 = 20_000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
 
-pub(crate) fn all(errs: &mut Errors, object: &Value) {
+pub(crate) fn all(errors: &mut Errors, object: &Value) {
     let spec = shown(object, "spec");
     let path = Path::new("spec");
     let group = text(&spec, "group");
@@ -19,28 +19,32 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
     let expected_name = format!("{version}.{group}");
     if meta::name(object) != expected_name {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {expected_name:?}");
-        errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
+        errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
 
     if group.is_empty() && version != "v1" {
         let detail = "only v1 may have an empty group and it better be legacy kube";
-        errs.push(FieldError::required(path.child("group"), detail));
+        errors.push(FieldError::required(path.child("group"), detail));
     }
     if !group.is_empty() {
-        invalid_all(errs, &path.child("group"), group, names::dns1123_subdomain(group));
+        invalid_all(errors, &path.child("group"), group, names::dns1123_subdomain(group));
     }
-    invalid_all(errs, &path.child("version"), version, names::dns1035_label(version));
+    invalid_all(errors, &path.child("version"), version, names::dns1035_label(version));
 
     for (key, max) in [("groupPriorityMinimum", GROUP_PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)] {
         let priority = int(&spec, key).unwrap_or_default();
         if !(1..=max).contains(&priority) {
-            errs.push(FieldError::invalid(path.child(key), priority, format!("must be positive and less than {max}")));
+            errors.push(FieldError::invalid(
+                path.child(key),
+                priority,
+                format!("must be positive and less than {max}"),
+            ));
         }
     }
 
     match some(&spec, "service") {
-        Some(service) => remote(errs, &spec, service, &path),
-        None => local(errs, &spec, &path),
+        Some(service) => remote(errors, &spec, service, &path),
+        None => local(errors, &spec, &path),
     }
 }
 
@@ -49,39 +53,41 @@ fn ca_bytes(spec: &Value) -> usize {
     skiff_types::base64::decode(text(spec, "caBundle")).map_or(0, |bytes| bytes.len())
 }
 
-fn local(errs: &mut Errors, spec: &Value, path: &Path) {
+fn local(errors: &mut Errors, spec: &Value, path: &Path) {
     if let bytes @ 1.. = ca_bytes(spec) {
         let detail = "local APIServices may not have a caBundle";
-        errs.push(FieldError::invalid(path.child("caBundle"), format!("{bytes} bytes"), detail));
+        errors.push(FieldError::invalid(path.child("caBundle"), format!("{bytes} bytes"), detail));
     }
     if flag(spec, "insecureSkipTLSVerify") {
         let detail = "local APIServices may not have insecureSkipTLSVerify";
-        errs.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
+        errors.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
     }
 }
 
-fn remote(errs: &mut Errors, spec: &Value, service: &Value, path: &Path) {
-    let at = path.child("service");
+fn remote(errors: &mut Errors, spec: &Value, service: &Value, path: &Path) {
+    let service_path = path.child("service");
     for key in ["namespace", "name"] {
         if text(service, key).is_empty() {
-            errs.push(FieldError::required(at.child(key), ""));
+            errors.push(FieldError::required(service_path.child(key), ""));
         }
     }
+
     let port = int(service, "port").unwrap_or_default();
     let problems = names::port_number(port);
     if !problems.is_empty() {
         let detail = format!("port is not valid: {}", problems.join(", "));
-        errs.push(FieldError::invalid(at.child("port"), port, detail));
+        errors.push(FieldError::invalid(service_path.child("port"), port, detail));
     }
+
     if flag(spec, "insecureSkipTLSVerify") && ca_bytes(spec) > 0 {
         let detail = "may not be true if caBundle is present";
-        errs.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
+        errors.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
     }
 }
 
-pub(crate) fn status(errs: &mut Errors, object: &Value) {
-    for (condition, at) in indexed(field(object, "status"), "conditions", &Path::new("status")) {
-        one_of(errs, condition, "status", &at, &["True", "False", "Unknown"]);
+pub(crate) fn status(errors: &mut Errors, object: &Value) {
+    for (condition, condition_path) in indexed(field(object, "status"), "conditions", &Path::new("status")) {
+        one_of(errors, condition, "status", &condition_path, &["True", "False", "Unknown"]);
     }
 }
 
@@ -96,9 +102,9 @@ mod tests {
             let mut object = json!({"metadata": {"name": "v1.sea.example.com"}, "spec": {
                 "group": "sea.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 100}});
             object["spec"].as_object_mut().expect("a spec").extend(change.as_object().expect("fields").clone());
-            let mut errs = Vec::new();
-            all(&mut errs, &object);
-            let found: Vec<&str> = errs.iter().map(|error| error.field.as_str()).collect();
+            let mut errors = Vec::new();
+            all(&mut errors, &object);
+            let found: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(found, expect, "{change}");
         };
         let service = json!({"namespace": "shop", "name": "api", "port": 443});

@@ -25,68 +25,72 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 
 /// Validates an HPA in its `v2` form.
-pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
-    let spec = obj.get("spec").unwrap_or(&Value::Null);
+pub(crate) fn autoscaler(errors: &mut Errors, object: &Value) {
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     let min = int(spec, "minReplicas");
     let max = int(spec, "maxReplicas").unwrap_or(0);
     if let Some(min) = min.filter(|min| *min < 1) {
-        errs.push(FieldError::invalid(path.child("minReplicas"), min, "must be greater than or equal to 1"));
+        errors.push(FieldError::invalid(path.child("minReplicas"), min, "must be greater than or equal to 1"));
     }
     if max < 1 {
-        errs.push(FieldError::invalid(path.child("maxReplicas"), max, "must be greater than 0"));
+        errors.push(FieldError::invalid(path.child("maxReplicas"), max, "must be greater than 0"));
     }
     if min.is_some_and(|min| max < min) {
         let detail = "must be greater than or equal to `minReplicas`";
-        errs.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
+        errors.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
     }
 
-    reference(errs, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
+    reference(errors, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
     let target = field(spec, "scaleTargetRef");
-    let at = path.child("scaleTargetRef.apiVersion");
+    let api_version_path = path.child("scaleTargetRef.apiVersion");
     let (group, _) = split_api_version(text(target, "apiVersion"));
     if group.is_empty() && text(target, "kind") != "ReplicationController" {
-        errs.push(FieldError::invalid(at, text(target, "apiVersion"), "apiVersion must specify API group"));
+        errors.push(FieldError::invalid(
+            api_version_path,
+            text(target, "apiVersion"),
+            "apiVersion must specify API group",
+        ));
     }
 
     let is_off_pod = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
     if min == Some(0) && !list(spec, "metrics").iter().any(is_off_pod) {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
-        errs.push(FieldError::forbidden(path.child("metrics"), detail));
+        errors.push(FieldError::forbidden(path.child("metrics"), detail));
     }
     for (i, metric) in list(spec, "metrics").iter().enumerate() {
-        source(errs, metric, &path.child("metrics").index(i));
+        source(errors, metric, &path.child("metrics").index(i));
     }
 
     for direction in ["scaleUp", "scaleDown"] {
         if let Some(rules) = some(spec, "behavior").and_then(|behavior| some(behavior, direction)) {
-            scaling(errs, rules, &path.child("behavior").child(direction));
+            scaling(errors, rules, &path.child("behavior").child(direction));
         }
     }
 }
 
 /// Kind and name must be valid URL path segments.
-fn reference(errs: &mut Errors, object_ref: Option<&Value>, at: &Path) {
+fn reference(errors: &mut Errors, object_ref: Option<&Value>, path: &Path) {
     let object_ref = object_ref.unwrap_or(&Value::Null);
     for key in ["kind", "name"] {
-        if required(errs, object_ref, key, at) {
-            invalid_all(errs, &at.child(key), text(object_ref, key), names::path_segment(text(object_ref, key)));
+        if required(errors, object_ref, key, path) {
+            invalid_all(errors, &path.child(key), text(object_ref, key), names::path_segment(text(object_ref, key)));
         }
     }
     if text(object_ref, "apiVersion").matches('/').count() > 1 {
         let detail = "must be a group and a version, such as apps/v1";
-        errs.push(FieldError::invalid(at.child("apiVersion"), text(object_ref, "apiVersion"), detail));
+        errors.push(FieldError::invalid(path.child("apiVersion"), text(object_ref, "apiVersion"), detail));
     }
 }
 
-fn source(errs: &mut Errors, metric: &Value, at: &Path) {
+fn source(errors: &mut Errors, metric: &Value, path: &Path) {
     let kind = text(metric, "type");
     if kind.is_empty() {
-        errs.push(FieldError::required(at.child("type"), "must specify a metric source type"));
+        errors.push(FieldError::required(path.child("type"), "must specify a metric source type"));
     }
     let known = SOURCES.iter().find(|(name, _)| *name == kind);
     if known.is_none() {
-        errs.push(FieldError::not_supported(at.child("type"), kind, &SOURCES.map(|(name, _)| name)));
+        errors.push(FieldError::not_supported(path.child("type"), kind, &SOURCES.map(|(name, _)| name)));
     }
 
     let expected_field = known.map(|(_, field)| *field);
@@ -95,47 +99,47 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
         .filter(|key| some(metric, key).is_some())
         .collect();
     if let Some(first) = present.first() {
-        metric_source(errs, first, &metric[first], &at.child(first));
+        metric_source(errors, first, &metric[first], &path.child(first));
     }
     if let Some(missing) = expected_field.filter(|field| !present.contains(field)) {
-        errs.push(FieldError::required(at.child(missing), "must populate information for the given metric source"));
+        errors.push(FieldError::required(path.child(missing), "must populate information for the given metric source"));
     }
     for other in present.iter().filter(|key| present.len() > 1 && Some(**key) != expected_field) {
-        errs.push(FieldError::forbidden(at.child(other), "must populate the given metric source only"));
+        errors.push(FieldError::forbidden(path.child(other), "must populate the given metric source only"));
     }
 }
 
 /// Validates a metric source and its target.
-fn metric_source(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
+fn metric_source(errors: &mut Errors, field: &str, source: &Value, path: &Path) {
     if field == "object" {
-        reference(errs, source.get("describedObject"), &at.child("describedObject"));
+        reference(errors, source.get("describedObject"), &path.child("describedObject"));
     }
     if field == "containerResource" && text(source, "container").is_empty() {
-        errs.push(FieldError::required(at.child("container"), "must specify a container"));
+        errors.push(FieldError::required(path.child("container"), "must specify a container"));
     }
     let is_resource = matches!(field, "resource" | "containerResource");
     if is_resource && text(source, "name").is_empty() {
-        errs.push(FieldError::required(at.child("name"), "must specify a resource name"));
+        errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
     }
     if field == "containerResource" {
-        formatted_or_empty(errs, source, "container", at, names::dns1123_label);
+        formatted_or_empty(errors, source, "container", path, names::dns1123_label);
         if !text(source, "name").is_empty() {
-            super::pod::resources::resource_name(errs, text(source, "name"), &at.child("name"));
+            super::pod::resources::resource_name(errors, text(source, "name"), &path.child("name"));
         }
     }
 
     if !is_resource {
         let metric = source.get("metric").unwrap_or(&Value::Null);
-        let at = at.child("metric");
+        let metric_path = path.child("metric");
         match text(metric, "name") {
-            "" => errs.push(FieldError::required(at.child("name"), "must specify a metric name")),
-            name => invalid_all(errs, &at.child("name"), name, names::path_segment(name)),
+            "" => errors.push(FieldError::required(metric_path.child("name"), "must specify a metric name")),
+            name => invalid_all(errors, &metric_path.child("name"), name, names::path_segment(name)),
         }
     }
 
     let target = source.get("target").unwrap_or(&Value::Null);
-    let at = at.child("target");
-    metric_target(errs, target, &at);
+    let target_path = path.child("target");
+    metric_target(errors, target, &target_path);
     let is_set = |key: &str| some(target, key).is_some();
     let has_value = is_set("value");
     let has_average = is_set("averageValue");
@@ -154,77 +158,82 @@ fn metric_source(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
         }
         _ => None,
     };
-    errs.extend(missing.map(|(key, detail)| FieldError::required(at.child(key), detail)));
+    errors.extend(missing.map(|(key, detail)| FieldError::required(target_path.child(key), detail)));
 
     if field == "external" && has_value && has_average {
         let detail = "may not set both a target value for metric and a per-pod target";
-        errs.push(FieldError::forbidden(at.child("value"), detail));
+        errors.push(FieldError::forbidden(target_path.child("value"), detail));
     }
     if is_resource && has_average && has_utilization {
         let detail = "may not set both a target raw value and a target utilization";
-        errs.push(FieldError::forbidden(at.child("averageValue"), detail));
+        errors.push(FieldError::forbidden(target_path.child("averageValue"), detail));
     }
 }
 
-fn metric_target(errs: &mut Errors, target: &Value, at: &Path) {
+fn metric_target(errors: &mut Errors, target: &Value, path: &Path) {
     let kind = text(target, "type");
     if kind.is_empty() {
-        errs.push(FieldError::required(at.child("type"), "must specify a metric target type"));
+        errors.push(FieldError::required(path.child("type"), "must specify a metric target type"));
     }
     if !["Utilization", "Value", "AverageValue"].contains(&kind) {
         let detail = "must be either Utilization, Value, or AverageValue";
-        errs.push(FieldError::invalid(at.child("type"), kind, detail));
+        errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
+
     for key in ["value", "averageValue"] {
         let amount = some(target, key).and_then(|amount| Some((amount, Quantity::parse(amount.as_str()?).ok()?)));
         if let Some((raw, _)) = amount.filter(|(_, amount)| amount.milli_value() <= 0) {
-            errs.push(FieldError::invalid(at.child(key), raw.clone(), "must be positive"));
+            errors.push(FieldError::invalid(path.child(key), raw.clone(), "must be positive"));
         }
     }
     if let Some(share) = int(target, "averageUtilization").filter(|share| *share < 1) {
-        errs.push(FieldError::invalid(at.child("averageUtilization"), share, "must be greater than 0"));
+        errors.push(FieldError::invalid(path.child("averageUtilization"), share, "must be greater than 0"));
     }
 }
 
 /// Validates the scaling rules for one direction.
-fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
+fn scaling(errors: &mut Errors, rules: &Value, path: &Path) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
-        let at = at.child("stabilizationWindowSeconds");
+        let window_path = path.child("stabilizationWindowSeconds");
         if window < 0 {
-            errs.push(FieldError::invalid(&at, window, "must be greater than or equal to zero"));
+            errors.push(FieldError::invalid(&window_path, window, "must be greater than or equal to zero"));
         }
         if window > WINDOW_MAX_S {
-            errs.push(FieldError::invalid(&at, window, format!("must be less than or equal to {WINDOW_MAX_S}")));
+            errors.push(FieldError::invalid(
+                &window_path,
+                window,
+                format!("must be less than or equal to {WINDOW_MAX_S}"),
+            ));
         }
     }
-    one_of_if_set(errs, rules, "selectPolicy", at, &["Disabled", "Max", "Min"]);
+    one_of_if_set(errors, rules, "selectPolicy", path, &["Disabled", "Max", "Min"]);
     if let Some(tolerance) = quantity(rules, "tolerance").filter(|tolerance| *tolerance < Quantity::ZERO) {
-        errs.push(FieldError::invalid(at.child("tolerance"), tolerance.to_string(), NEGATIVE));
+        errors.push(FieldError::invalid(path.child("tolerance"), tolerance.to_string(), NEGATIVE));
     }
 
     let policies = list(rules, "policies");
     if policies.is_empty() {
-        errs.push(FieldError::required(at.child("policies"), "must specify at least one Policy"));
+        errors.push(FieldError::required(path.child("policies"), "must specify at least one Policy"));
     }
     for (i, policy) in policies.iter().enumerate() {
-        let at = at.child("policies").index(i);
-        one_of(errs, policy, "type", &at, &["Percent", "Pods"]);
+        let policy_path = path.child("policies").index(i);
+        one_of(errors, policy, "type", &policy_path, &["Percent", "Pods"]);
         for key in ["value", "periodSeconds"] {
             let number = int(policy, key).unwrap_or(0);
             if number <= 0 {
-                errs.push(FieldError::invalid(at.child(key), number, "must be greater than zero"));
+                errors.push(FieldError::invalid(policy_path.child(key), number, "must be greater than zero"));
             }
             if key == "periodSeconds" && number > PERIOD_MAX_S {
                 let detail = format!("must be less than or equal to {PERIOD_MAX_S}");
-                errs.push(FieldError::invalid(at.child(key), number, detail));
+                errors.push(FieldError::invalid(policy_path.child(key), number, detail));
             }
         }
     }
 }
 
-pub(crate) fn status(errs: &mut Errors, obj: &Value) {
+pub(crate) fn status(errors: &mut Errors, object: &Value) {
     for key in ["currentReplicas", "desiredReplicas"] {
-        non_negative(errs, field(obj, "status"), key, &Path::new("status"));
+        non_negative(errors, field(object, "status"), key, &Path::new("status"));
     }
 }
 
@@ -239,9 +248,9 @@ mod tests {
         for (key, value) in change.as_object().expect("fields of a spec") {
             spec[key] = value.clone();
         }
-        let mut errs = Vec::new();
-        autoscaler(&mut errs, &json!({"spec": spec}));
-        let raw: Vec<_> = errs.iter().map(ToString::to_string).collect();
+        let mut errors = Vec::new();
+        autoscaler(&mut errors, &json!({"spec": spec}));
+        let raw: Vec<_> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(raw, expect, "{change}");
     }
 
@@ -263,24 +272,24 @@ mod tests {
     fn validates_metrics() {
         let half = json!({"type": "Utilization", "averageUtilization": 50});
         check(by("Resource", "resource", json!({"name": "cpu", "target": half})), &[]);
-        let at = "spec.metrics[0]";
-        let missing = format!("{at}.resource: Required value: must populate information for the given metric source");
+        let path = "spec.metrics[0]";
+        let missing = format!("{path}.resource: Required value: must populate information for the given metric source");
         check(json!({"metrics": [{"type": "Resource"}]}), &[&missing]);
-        let other = format!("{at}.pods: Forbidden: must populate the given metric source only");
+        let other = format!("{path}.pods: Forbidden: must populate the given metric source only");
         let source = json!({"metric": {"name": "a"}, "target": {"type": "AverageValue", "averageValue": "1"}});
         check(json!({"metrics": [{"type": "Resource", "resource": {}, "pods": source}]}), &[&other]);
         let none = json!({"type": "Utilization", "averageUtilization": 0});
-        let zero = format!("{at}.resource.target.averageUtilization: Invalid value: 0: must be greater than 0");
+        let zero = format!("{path}.resource.target.averageUtilization: Invalid value: 0: must be greater than 0");
         check(by("Resource", "resource", json!({"name": "cpu", "target": none})), &[&zero]);
         let open = format!(
-            "{at}.resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization"
+            "{path}.resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization"
         );
         check(by("Resource", "resource", json!({"name": "cpu", "target": {"type": "Utilization"}})), &[&open]);
         let many = json!({"type": "AverageValue", "averageValue": "-5"});
-        let negative = format!("{at}.pods.target.averageValue: Invalid value: \"-5\": must be positive");
+        let negative = format!("{path}.pods.target.averageValue: Invalid value: \"-5\": must be positive");
         check(by("Pods", "pods", json!({"metric": {"name": "requests"}, "target": many})), &[&negative]);
         let unknown = format!(
-            "{at}.type: Unsupported value: \"Sun\": supported values: \"ContainerResource\", \"External\", \"Object\", \"Pods\", \"Resource\""
+            "{path}.type: Unsupported value: \"Sun\": supported values: \"ContainerResource\", \"External\", \"Object\", \"Pods\", \"Resource\""
         );
         check(json!({"metrics": [{"type": "Sun"}]}), &[&unknown]);
     }
@@ -290,14 +299,16 @@ mod tests {
         let up = |rules: Value| json!({"behavior": {"scaleUp": rules}});
         let one = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}]);
         check(up(json!({"policies": one})), &[]);
-        let at = "spec.behavior.scaleUp";
-        let never = format!("{at}.policies: Required value: must specify at least one Policy");
+        let path = "spec.behavior.scaleUp";
+        let never = format!("{path}.policies: Required value: must specify at least one Policy");
         check(up(json!({"policies": []})), &[&never]);
-        let long = format!("{at}.stabilizationWindowSeconds: Invalid value: 3601: must be less than or equal to 3600");
+        let long =
+            format!("{path}.stabilizationWindowSeconds: Invalid value: 3601: must be less than or equal to 3600");
         check(up(json!({"policies": one, "stabilizationWindowSeconds": 3601})), &[&long]);
         let odd = json!([{"type": "Pods", "value": 0, "periodSeconds": 1801}]);
-        let value = format!("{at}.policies[0].value: Invalid value: 0: must be greater than zero");
-        let period = format!("{at}.policies[0].periodSeconds: Invalid value: 1801: must be less than or equal to 1800");
+        let value = format!("{path}.policies[0].value: Invalid value: 0: must be greater than zero");
+        let period =
+            format!("{path}.policies[0].periodSeconds: Invalid value: 1801: must be less than or equal to 1800");
         check(up(json!({"policies": odd})), &[&value, &period]);
     }
 }

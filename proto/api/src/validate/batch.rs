@@ -22,36 +22,37 @@ const CRON_NAME_LEN_MAX: usize = 52;
 const INDEXED: &str = "Indexed";
 const REQUIRES_INDEXED: &str = "requires indexed completion mode";
 
-fn spec_of(obj: &Value) -> &Value {
-    obj.get("spec").unwrap_or(&Value::Null)
+fn spec_of(object: &Value) -> &Value {
+    object.get("spec").unwrap_or(&Value::Null)
 }
 
 fn is_indexed(spec: &Value) -> bool {
     text(spec, "completionMode") == INDEXED
 }
 
-pub(crate) fn job(errs: &mut Errors, obj: &Value) {
-    let spec = spec_of(obj);
+pub(crate) fn job(errors: &mut Errors, object: &Value) {
+    let spec = spec_of(object);
     let path = Path::new("spec");
-    generated_selector(errs, obj, spec, &path);
-    spec_with_selector(errs, spec, &path);
+    generated_selector(errors, object, spec, &path);
+    spec_with_selector(errors, spec, &path);
+
     if let Some(completions) = int(spec, "completions").filter(|completions| *completions > 0 && is_indexed(spec)) {
-        let last = format!("{}-{}", meta::name(obj), completions - 1);
+        let last = format!("{}-{}", meta::name(object), completions - 1);
         if !names::dns1123_label(&last).is_empty() {
             let detail = format!("will not able to create pod with invalid DNS label: {last}");
-            errs.push(FieldError::invalid("metadata.name", meta::name(obj), detail));
+            errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
         }
     }
 }
 
 /// A generated selector must match only the Job's own pods.
-fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path) {
+fn generated_selector(errors: &mut Errors, object: &Value, spec: &Value, path: &Path) {
     let Some(selector) = some(spec, "selector").filter(|_| !flag(spec, "manualSelector")) else { return };
 
     let labels = meta::map_at(spec, &["template", "metadata", "labels"]);
-    let at = path.child("template").child("metadata").child("labels");
-    let uid = meta::uid(obj);
-    let name = meta::name(obj);
+    let labels_path = path.child("template").child("metadata").child("labels");
+    let uid = meta::uid(object);
+    let name = meta::name(object);
     let expected = [
         ("batch.kubernetes.io/controller-uid", uid),
         ("batch.kubernetes.io/job-name", name),
@@ -60,9 +61,9 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
     ];
     for (key, value) in expected {
         match labels.and_then(|labels| labels.get(key)) {
-            None => errs.push(FieldError::required(at.key(key), format!("must be '{value}'"))),
+            None => errors.push(FieldError::required(labels_path.key(key), format!("must be '{value}'"))),
             Some(found) if found != value => {
-                errs.push(FieldError::invalid(at.key(key), found.clone(), format!("must be '{value}'")))
+                errors.push(FieldError::invalid(labels_path.key(key), found.clone(), format!("must be '{value}'")))
             }
             Some(_) => {}
         }
@@ -72,28 +73,28 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
     if parsed_selector(&mut Errors::new(), selector, path)
         .is_some_and(|selector| !selector.matches_with(generated_label))
     {
-        errs.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
+        errors.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
     }
 }
 
 /// Validates the spec of an actual Job, whose selector must match its pod template.
-fn spec_with_selector(errs: &mut Errors, spec: &Value, path: &Path) {
-    job_spec(errs, spec, path);
+fn spec_with_selector(errors: &mut Errors, spec: &Value, path: &Path) {
+    job_spec(errors, spec, path);
     let parsed = match some(spec, "selector") {
         None => {
-            errs.push(FieldError::required(path.child("selector"), ""));
+            errors.push(FieldError::required(path.child("selector"), ""));
             Some(LabelSelector::nothing())
         }
-        Some(selector) => parsed_selector(errs, selector, &path.child("selector")),
+        Some(selector) => parsed_selector(errors, selector, &path.child("selector")),
     };
     if parsed.is_some_and(|selector| !selector.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
         let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
-        let at = path.child("template").child("metadata").child("labels");
-        errs.push(FieldError::invalid(at, found, "`selector` does not match template `labels`"));
+        let labels_path = path.child("template").child("metadata").child("labels");
+        errors.push(FieldError::invalid(labels_path, found, "`selector` does not match template `labels`"));
     }
 }
 
-fn job_spec(errs: &mut Errors, spec: &Value, path: &Path) {
+fn job_spec(errors: &mut Errors, spec: &Value, path: &Path) {
     for key in [
         "parallelism",
         "completions",
@@ -102,87 +103,87 @@ fn job_spec(errs: &mut Errors, spec: &Value, path: &Path) {
         "ttlSecondsAfterFinished",
         "backoffLimitPerIndex",
     ] {
-        non_negative(errs, spec, key, path);
+        non_negative(errors, spec, key, path);
     }
     if some(spec, "maxFailedIndexes").is_some() {
-        non_negative(errs, spec, "maxFailedIndexes", path);
+        non_negative(errors, spec, "maxFailedIndexes", path);
         if some(spec, "backoffLimitPerIndex").is_none() {
             let detail = "when maxFailedIndexes is specified";
-            errs.push(FieldError::required(path.child("backoffLimitPerIndex"), detail));
+            errors.push(FieldError::required(path.child("backoffLimitPerIndex"), detail));
         }
     }
 
     if let Some(manager) = some(spec, "managedBy").and_then(Value::as_str) {
-        invalid_all(errs, &path.child("managedBy"), manager, names::domain_prefixed_path(manager));
+        invalid_all(errors, &path.child("managedBy"), manager, names::domain_prefixed_path(manager));
         if manager.len() > MANAGER_LEN_MAX {
-            errs.push(FieldError::too_long(path.child("managedBy"), MANAGER_LEN_MAX));
+            errors.push(FieldError::too_long(path.child("managedBy"), MANAGER_LEN_MAX));
         }
     }
 
-    completion(errs, spec, path);
+    completion(errors, spec, path);
     if let Some(policy) = some(spec, "podFailurePolicy") {
-        failure_policy(errs, spec, policy, &path.child("podFailurePolicy"));
+        failure_policy(errors, spec, policy, &path.child("podFailurePolicy"));
     }
     if let Some(policy) = some(spec, "successPolicy") {
         if is_indexed(spec) {
-            success_policy(errs, spec, policy, &path.child("successPolicy"));
+            success_policy(errors, spec, policy, &path.child("successPolicy"));
         } else {
-            errs.push(FieldError::invalid(path.child("successPolicy"), policy.clone(), REQUIRES_INDEXED));
+            errors.push(FieldError::invalid(path.child("successPolicy"), policy.clone(), REQUIRES_INDEXED));
         }
     }
     if let Some(policy) = some(spec, "podReplacementPolicy").and_then(Value::as_str) {
         let has_failure_policy = some(spec, "podFailurePolicy").is_some();
         let allowed: &[&str] = if has_failure_policy { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
         if !allowed.contains(&policy) {
-            errs.push(FieldError::not_supported(path.child("podReplacementPolicy"), policy, allowed));
+            errors.push(FieldError::not_supported(path.child("podReplacementPolicy"), policy, allowed));
         }
     }
 
-    let at = path.child("template");
-    pod::template(errs, spec.get("template").unwrap_or(&Value::Null), &at);
-    restart_policy(errs, spec, &at.child("spec").child("restartPolicy"));
+    let template_path = path.child("template");
+    pod::template(errors, spec.get("template").unwrap_or(&Value::Null), &template_path);
+    restart_policy(errors, spec, &template_path.child("spec").child("restartPolicy"));
 }
 
 /// A Job whose pods always restart would never finish.
-fn restart_policy(errs: &mut Errors, spec: &Value, at: &Path) {
+fn restart_policy(errors: &mut Errors, spec: &Value, path: &Path) {
     match meta::str_at(spec, &["template", "spec", "restartPolicy"]) {
-        "" | "Always" => errs.push(FieldError::required(at, "valid values: \"OnFailure\", \"Never\"")),
+        "" | "Always" => errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\"")),
         "OnFailure" if some(spec, "podFailurePolicy").is_some() => {
             let detail = "only \"Never\" is supported when podFailurePolicy is specified";
-            errs.push(FieldError::invalid(at, "OnFailure", detail));
+            errors.push(FieldError::invalid(path, "OnFailure", detail));
         }
         // Other values are reported by template validation.
         _ => {}
     }
 }
 
-fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
+fn completion(errors: &mut Errors, spec: &Value, path: &Path) {
     let mode = text(spec, "completionMode");
     if some(spec, "completionMode").is_some() && !matches!(mode, "NonIndexed" | INDEXED) {
-        errs.push(FieldError::not_supported(path.child("completionMode"), mode, &["NonIndexed", INDEXED]));
+        errors.push(FieldError::not_supported(path.child("completionMode"), mode, &["NonIndexed", INDEXED]));
         return;
     }
     if !is_indexed(spec) {
         for key in ["backoffLimitPerIndex", "maxFailedIndexes"] {
             if let Some(value) = some(spec, key) {
-                errs.push(FieldError::invalid(path.child(key), value.clone(), REQUIRES_INDEXED));
+                errors.push(FieldError::invalid(path.child(key), value.clone(), REQUIRES_INDEXED));
             }
         }
         return;
     }
 
     if some(spec, "completions").is_none() {
-        errs.push(FieldError::required(path.child("completions"), "when completion mode is Indexed"));
+        errors.push(FieldError::required(path.child("completions"), "when completion mode is Indexed"));
     }
     if let Some(parallelism) = int(spec, "parallelism").filter(|parallelism| *parallelism > PARALLELISM_MAX) {
         let detail = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
-        errs.push(FieldError::invalid(path.child("parallelism"), parallelism, detail));
+        errors.push(FieldError::invalid(path.child("parallelism"), parallelism, detail));
     }
     if let (Some(failed), Some(completions)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
         && failed > completions
     {
         let detail = "must be less than or equal to completions";
-        errs.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
+        errors.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
     }
 
     // The status lists the failed indexes and must remain small.
@@ -190,7 +191,7 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
         && some(spec, "backoffLimitPerIndex").is_some();
     if is_large && some(spec, "maxFailedIndexes").is_none() {
         let detail = format!("must be specified when completions is above {PARALLELISM_MAX}");
-        errs.push(FieldError::required(path.child("maxFailedIndexes"), detail));
+        errors.push(FieldError::required(path.child("maxFailedIndexes"), detail));
     }
 
     let limits: &[(&str, i64)] = if is_large {
@@ -200,131 +201,132 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
     };
     for (key, max) in limits {
         if let Some(count) = int(spec, key).filter(|count| count > max) {
-            errs.push(FieldError::invalid(path.child(key), count, format!("must be less than or equal to {max}")));
+            errors.push(FieldError::invalid(path.child(key), count, format!("must be less than or equal to {max}")));
         }
     }
 }
 
-fn failure_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) {
+fn failure_policy(errors: &mut Errors, spec: &Value, policy: &Value, path: &Path) {
     let rules = list(policy, "rules");
-    let at = path.child("rules");
+    let rules_path = path.child("rules");
     if rules.len() > RULES_MAX {
-        errs.push(FieldError::too_many(&at, rules.len(), RULES_MAX));
+        errors.push(FieldError::too_many(&rules_path, rules.len(), RULES_MAX));
     }
+
     let pod = meta::at(spec, &["template", "spec"]).unwrap_or(&Value::Null);
     let containers: Vec<&str> = ["containers", "initContainers"]
         .iter()
         .flat_map(|key| list(pod, key).iter().map(|container| text(container, "name")))
         .collect();
     for (i, rule) in rules.iter().enumerate() {
-        failure_rule(errs, spec, rule, &containers, &at.index(i));
+        failure_rule(errors, spec, rule, &containers, &rules_path.index(i));
     }
 }
 
-fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&str], path: &Path) {
+fn failure_rule(errors: &mut Errors, spec: &Value, rule: &Value, containers: &[&str], path: &Path) {
     const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
     let action = text(rule, "action");
-    let at = path.child("action");
+    let action_path = path.child("action");
     if action.is_empty() {
-        errs.push(FieldError::required(at, format!("valid values: {ACTIONS:?}")));
+        errors.push(FieldError::required(action_path, format!("valid values: {ACTIONS:?}")));
     } else if action == "FailIndex" && some(spec, "backoffLimitPerIndex").is_none() {
-        errs.push(FieldError::invalid(at, action, "requires the backoffLimitPerIndex to be set"));
+        errors.push(FieldError::invalid(action_path, action, "requires the backoffLimitPerIndex to be set"));
     } else if !ACTIONS.contains(&action) {
-        errs.push(FieldError::not_supported(at, action, &ACTIONS));
+        errors.push(FieldError::not_supported(action_path, action, &ACTIONS));
     }
 
     let codes = some(rule, "onExitCodes");
     if let Some(codes) = codes {
-        exit_codes(errs, codes, containers, &path.child("onExitCodes"));
+        exit_codes(errors, codes, containers, &path.child("onExitCodes"));
     }
 
     let conditions = list(rule, "onPodConditions");
-    let at = path.child("onPodConditions");
+    let conditions_path = path.child("onPodConditions");
     if conditions.len() > RULES_MAX {
-        errs.push(FieldError::too_many(&at, conditions.len(), RULES_MAX));
+        errors.push(FieldError::too_many(&conditions_path, conditions.len(), RULES_MAX));
     }
     for (i, condition) in conditions.iter().enumerate() {
-        let at = at.index(i);
+        let condition_path = conditions_path.index(i);
         let kind = text(condition, "type");
-        invalid_all(errs, &at.child("type"), kind, names::qualified_name(kind));
-        check::required_one_of(errs, condition, "status", &at, &["False", "True", "Unknown"]);
+        invalid_all(errors, &condition_path.child("type"), kind, names::qualified_name(kind));
+        check::required_one_of(errors, condition, "status", &condition_path, &["False", "True", "Unknown"]);
     }
 
     match (codes.is_some(), conditions.is_empty()) {
         (true, false) => {
             let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
-            errs.push(FieldError::invalid_without_value(path, detail));
+            errors.push(FieldError::invalid_without_value(path, detail));
         }
         (false, true) => {
             let detail = "specifying one of OnExitCodes and OnPodConditions is required";
-            errs.push(FieldError::invalid_without_value(path, detail));
+            errors.push(FieldError::invalid_without_value(path, detail));
         }
         _ => {}
     }
 }
 
-fn exit_codes(errs: &mut Errors, codes: &Value, containers: &[&str], path: &Path) {
-    check::required_one_of(errs, codes, "operator", path, &["In", "NotIn"]);
+fn exit_codes(errors: &mut Errors, codes: &Value, containers: &[&str], path: &Path) {
+    check::required_one_of(errors, codes, "operator", path, &["In", "NotIn"]);
     if let Some(name) = some(codes, "containerName").and_then(Value::as_str)
         && !containers.contains(&name)
     {
         let detail = "must be one of the container or initContainer names in the pod template";
-        errs.push(FieldError::invalid(path.child("containerName"), name, detail));
+        errors.push(FieldError::invalid(path.child("containerName"), name, detail));
     }
 
     let values: Vec<i64> = list(codes, "values").iter().filter_map(Value::as_i64).collect();
-    let at = path.child("values");
+    let values_path = path.child("values");
     if values.is_empty() {
-        errs.push(FieldError::invalid(&at, shown(codes, "values"), "at least one value is required"));
+        errors.push(FieldError::invalid(&values_path, shown(codes, "values"), "at least one value is required"));
     } else if values.len() > EXIT_CODES_MAX {
-        errs.push(FieldError::too_many(&at, values.len(), EXIT_CODES_MAX));
+        errors.push(FieldError::too_many(&values_path, values.len(), EXIT_CODES_MAX));
     }
 
     let mut seen = HashSet::new();
     for (i, value) in values.iter().enumerate() {
         if *value == 0 && text(codes, "operator") == "In" {
-            errs.push(FieldError::invalid(at.index(i), 0, "must not be 0 for the In operator"));
+            errors.push(FieldError::invalid(values_path.index(i), 0, "must not be 0 for the In operator"));
         }
         if !seen.insert(value) {
-            errs.push(FieldError::duplicate(at.index(i), *value));
+            errors.push(FieldError::duplicate(values_path.index(i), *value));
         }
     }
     if !values.is_sorted() {
-        errs.push(FieldError::invalid(&at, json!(values), "must be ordered"));
+        errors.push(FieldError::invalid(&values_path, json!(values), "must be ordered"));
     }
 }
 
-fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) {
+fn success_policy(errors: &mut Errors, spec: &Value, policy: &Value, path: &Path) {
     let rules = list(policy, "rules");
-    let at = path.child("rules");
+    let rules_path = path.child("rules");
     if rules.is_empty() {
         let detail = "at least one rules must be specified when the successPolicy is specified";
-        errs.push(FieldError::required(&at, detail));
+        errors.push(FieldError::required(&rules_path, detail));
     } else if rules.len() > RULES_MAX {
-        errs.push(FieldError::too_many(&at, rules.len(), RULES_MAX));
+        errors.push(FieldError::too_many(&rules_path, rules.len(), RULES_MAX));
     }
 
     let completions = int(spec, "completions").unwrap_or(0);
     for (i, rule) in rules.iter().enumerate() {
-        let at = at.index(i);
+        let rule_path = rules_path.index(i);
         let indexes = some(rule, "succeededIndexes").and_then(Value::as_str);
         let count = int(rule, "succeededCount");
         if indexes.is_none() && count.is_none() {
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
-            errs.push(FieldError::required(&at, detail));
+            errors.push(FieldError::required(&rule_path, detail));
         }
 
         let total = indexes.map(|indexes| (indexes, count_indexes(indexes, completions)));
         if let Some((indexes, Err(error))) = &total {
             let detail = format!("error parsing succeededIndexes: {error}");
-            errs.push(FieldError::invalid(at.child("succeededIndexes"), *indexes, detail));
+            errors.push(FieldError::invalid(rule_path.child("succeededIndexes"), *indexes, detail));
         }
 
         let Some(count) = count else { continue };
-        non_negative(errs, rule, "succeededCount", &at);
+        non_negative(errors, rule, "succeededCount", &rule_path);
         if count > completions {
             let detail = format!("must be less than or equal to {completions} (the number of specified completions)");
-            errs.push(FieldError::invalid(at.child("succeededCount"), count, detail));
+            errors.push(FieldError::invalid(rule_path.child("succeededCount"), count, detail));
         }
         if let Some(total) = total.map(|(_, total)| total.unwrap_or(0))
             && count > total
@@ -332,7 +334,7 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
             let detail = format!(
                 "must be less than or equal to {total} (the number of indexes in the specified succeededIndexes field)"
             );
-            errs.push(FieldError::invalid(at.child("succeededCount"), count, detail));
+            errors.push(FieldError::invalid(rule_path.child("succeededCount"), count, detail));
         }
     }
 }
@@ -383,35 +385,35 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
 }
 
 /// Checks a Job's immutable fields. Scheduling fields may change while it is suspended and has not started.
-pub(crate) fn job_update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn job_update(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = spec_of(new);
     let old_spec = spec_of(old);
     let path = Path::new("spec");
-    spec_with_selector(errs, spec, &path);
+    spec_with_selector(errors, spec, &path);
 
     let completions = some(spec, "completions");
     let before = some(old_spec, "completions");
     if completions != before {
         if !is_indexed(spec) {
-            immutable(errs, spec, old_spec, "completions", &path);
+            immutable(errors, spec, old_spec, "completions", &path);
         } else if completions != some(spec, "parallelism") {
             let detail = "can only be modified in tandem with spec.parallelism";
-            errs.push(FieldError::invalid(path.child("completions"), shown(spec, "completions"), detail));
+            errors.push(FieldError::invalid(path.child("completions"), shown(spec, "completions"), detail));
         }
     }
 
     if some(spec, "selector") != some(old_spec, "selector") {
         let found = sorted(&shown(spec, "selector"));
-        errs.push(FieldError::invalid(path.child("selector"), found, check::IMMUTABLE));
+        errors.push(FieldError::invalid(path.child("selector"), found, check::IMMUTABLE));
     }
 
     let is_unstarted = flag(old_spec, "suspend") && meta::at(old, &["status", "startTime"]).is_none_or(Value::is_null);
     if fixed_template(spec, is_unstarted) != fixed_template(old_spec, is_unstarted) {
-        errs.push(FieldError::invalid(path.child("template"), shown(spec, "template"), check::IMMUTABLE));
+        errors.push(FieldError::invalid(path.child("template"), shown(spec, "template"), check::IMMUTABLE));
     }
 
     for key in ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
-        immutable(errs, spec, old_spec, key, &path);
+        immutable(errors, spec, old_spec, key, &path);
     }
 }
 
@@ -436,38 +438,42 @@ fn fixed_template(spec: &Value, waiting: bool) -> Value {
     template
 }
 
-pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
-    let spec = spec_of(obj);
+pub(crate) fn cron_job(errors: &mut Errors, object: &Value) {
+    let spec = spec_of(object);
     let path = Path::new("spec");
-    if required(errs, spec, "schedule", &path) {
+    if required(errors, spec, "schedule", &path) {
         let schedule = text(spec, "schedule");
         if schedule.contains("TZ") {
             let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-            errs.push(FieldError::invalid(path.child("schedule"), schedule, detail));
+            errors.push(FieldError::invalid(path.child("schedule"), schedule, detail));
         } else if let Err(error) = Schedule::read(schedule) {
-            errs.push(FieldError::invalid(path.child("schedule"), schedule, error));
+            errors.push(FieldError::invalid(path.child("schedule"), schedule, error));
         }
     }
 
-    non_negative(errs, spec, "startingDeadlineSeconds", &path);
-    time_zone(errs, spec, &path.child("timeZone"));
-    check::required_one_of(errs, spec, "concurrencyPolicy", &path, &["Allow", "Forbid", "Replace"]);
+    non_negative(errors, spec, "startingDeadlineSeconds", &path);
+    time_zone(errors, spec, &path.child("timeZone"));
+    check::required_one_of(errors, spec, "concurrencyPolicy", &path, &["Allow", "Forbid", "Replace"]);
 
-    let at = path.child("jobTemplate").child("spec");
+    let job_spec_path = path.child("jobTemplate").child("spec");
     let job = meta::at(spec, &["jobTemplate", "spec"]).unwrap_or(&Value::Null);
-    job_spec(errs, job, &at);
+    job_spec(errors, job, &job_spec_path);
     if let Some(selector) = some(job, "selector") {
-        errs.push(FieldError::invalid(at.child("selector"), selector.clone(), "`selector` will be auto-generated"));
+        errors.push(FieldError::invalid(
+            job_spec_path.child("selector"),
+            selector.clone(),
+            "`selector` will be auto-generated",
+        ));
     }
     if flag(job, "manualSelector") {
-        errs.push(FieldError::not_supported(at.child("manualSelector"), true, &["false"]));
+        errors.push(FieldError::not_supported(job_spec_path.child("manualSelector"), true, &["false"]));
     }
 
-    non_negative(errs, spec, "successfulJobsHistoryLimit", &path);
-    non_negative(errs, spec, "failedJobsHistoryLimit", &path);
+    non_negative(errors, spec, "successfulJobsHistoryLimit", &path);
+    non_negative(errors, spec, "failedJobsHistoryLimit", &path);
 }
 
-fn time_zone(errs: &mut Errors, spec: &Value, at: &Path) {
+fn time_zone(errors: &mut Errors, spec: &Value, path: &Path) {
     let Some(zone) = some(spec, "timeZone").and_then(Value::as_str) else { return };
     let detail = match zone {
         "" => "timeZone must be nil or non-empty string".to_owned(),
@@ -478,14 +484,14 @@ fn time_zone(errs: &mut Errors, spec: &Value, at: &Path) {
         zone if TimeZone::get(zone).is_err() => format!("unknown time zone {zone}"),
         _ => return,
     };
-    errs.push(FieldError::invalid(at, zone, detail));
+    errors.push(FieldError::invalid(path, zone, detail));
 }
 
 /// The name length limit applies only on create.
-pub(crate) fn cron_job_name(errs: &mut Errors, obj: &Value) {
-    if meta::name(obj).len() > CRON_NAME_LEN_MAX {
+pub(crate) fn cron_job_name(errors: &mut Errors, object: &Value) {
+    if meta::name(object).len() > CRON_NAME_LEN_MAX {
         let detail = format!("must be no more than {CRON_NAME_LEN_MAX} characters");
-        errs.push(FieldError::invalid("metadata.name", meta::name(obj), detail));
+        errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
 }
 

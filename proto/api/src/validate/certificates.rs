@@ -11,7 +11,7 @@ use std::collections::HashSet;
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 /// Validates an update through `approval` (`is_approval` is true) or `status`.
-pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: bool) {
+pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval: bool) {
     let null = Value::Null;
     let status = new.get("status").unwrap_or(&null);
     let before = old.get("status").unwrap_or(&null);
@@ -21,26 +21,28 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
     let is_approved = conditions.iter().any(|condition| text(condition, "type") == "Approved");
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let at = path.child("conditions").index(i);
+        let condition_path = path.child("conditions").index(i);
         let kind = text(condition, "type");
         let value = text(condition, "status");
         if kind.is_empty() {
-            errs.push(FieldError::required(at.child("type"), ""));
+            errors.push(FieldError::required(condition_path.child("type"), ""));
         }
         match (FINAL.contains(&kind), value) {
             (true, "True") | (false, "True" | "False" | "Unknown") => {}
-            (true, _) => errs.push(FieldError::not_supported(at.child("status"), value, &["True"])),
-            (false, "") => errs.push(FieldError::required(at.child("status"), "")),
-            (false, _) => {
-                errs.push(FieldError::not_supported(at.child("status"), value, &["False", "True", "Unknown"]))
-            }
+            (true, _) => errors.push(FieldError::not_supported(condition_path.child("status"), value, &["True"])),
+            (false, "") => errors.push(FieldError::required(condition_path.child("status"), "")),
+            (false, _) => errors.push(FieldError::not_supported(
+                condition_path.child("status"),
+                value,
+                &["False", "True", "Unknown"],
+            )),
         }
         if !seen.insert(kind) {
-            errs.push(FieldError::duplicate(at.child("type"), kind));
+            errors.push(FieldError::duplicate(condition_path.child("type"), kind));
         }
         if kind == "Denied" && is_approved {
             let detail = "Approved and Denied conditions are mutually exclusive";
-            errs.push(FieldError::invalid(at.child("type"), kind, detail));
+            errors.push(FieldError::invalid(condition_path.child("type"), kind, detail));
         }
     }
 
@@ -58,9 +60,9 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
             )
         };
         match (old_condition, new_condition) {
-            (Some(old), Some(new)) if old != new && !may_write => errs.push(forbidden("modify")),
-            (Some(_), None) => errs.push(forbidden("remove")),
-            (None, Some(_)) if !may_write => errs.push(forbidden("add")),
+            (Some(old), Some(new)) if old != new && !may_write => errors.push(forbidden("modify")),
+            (Some(_), None) => errors.push(forbidden("remove")),
+            (None, Some(_)) if !may_write => errors.push(forbidden("add")),
             _ => {}
         }
     }
@@ -68,26 +70,27 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: b
     let issued = text(before, "certificate");
     let certificate = text(status, "certificate");
     if issued != certificate && !certificate.is_empty() {
-        certificates(errs, certificate, &path.child("certificate"));
+        certificates(errors, certificate, &path.child("certificate"));
     }
     if !issued.is_empty() && issued != certificate {
         let detail = "updates may not modify or remove a certificate that was issued";
-        errs.push(FieldError::forbidden(path.child("certificate"), detail));
+        errors.push(FieldError::forbidden(path.child("certificate"), detail));
     }
 }
 
 /// The value must contain one or more PEM certificates and no other blocks.
-fn certificates(errs: &mut Errors, encoded: &str, at: &Path) {
+fn certificates(errors: &mut Errors, encoded: &str, path: &Path) {
     let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
     let pem = String::from_utf8_lossy(&bytes);
     let mut labels = pem.split("-----BEGIN ").skip(1).map(|block| block.split("-----").next().unwrap_or_default());
-    let found: Vec<&str> = labels.by_ref().collect();
-    if let Some(other) = found.iter().find(|label| **label != "CERTIFICATE") {
+    let block_labels: Vec<&str> = labels.by_ref().collect();
+
+    if let Some(other) = block_labels.iter().find(|label| **label != "CERTIFICATE") {
         let detail = format!("only CERTIFICATE PEM blocks are allowed, found {other:?}");
-        errs.push(FieldError::invalid_without_value(at, detail));
+        errors.push(FieldError::invalid_without_value(path, detail));
     }
-    if found.is_empty() {
-        errs.push(FieldError::invalid_without_value(at, "must contain at least one CERTIFICATE PEM block"));
+    if block_labels.is_empty() {
+        errors.push(FieldError::invalid_without_value(path, "must contain at least one CERTIFICATE PEM block"));
     }
 }
 
@@ -99,10 +102,10 @@ mod tests {
     #[test]
     fn status_certificate_must_contain_only_certificates() {
         let check = |pem: &str, expect: &[&str]| {
-            let mut errs = Errors::new();
+            let mut errors = Errors::new();
             let new = json!({"status": {"certificate": skiff_types::base64::encode(pem.as_bytes())}});
-            change(&mut errs, &new, &json!({}), false);
-            let found: Vec<_> = errs.iter().map(|error| error.detail.as_str()).collect();
+            change(&mut errors, &new, &json!({}), false);
+            let found: Vec<_> = errors.iter().map(|error| error.detail.as_str()).collect();
             assert_eq!(found, expect, "{pem}");
         };
         let block = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");

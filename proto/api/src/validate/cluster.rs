@@ -11,100 +11,103 @@ use std::collections::HashSet;
 /// Maximum data size of a ConfigMap or Secret, in bytes.
 const DATA_MAX: usize = 1024 * 1024;
 
-pub(crate) fn node(errs: &mut Errors, obj: &Value) {
-    let spec = field(obj, "spec");
-    taints(errs, spec, &Path::new("metadata").child("taints"));
-    let at = Path::new("spec.podCIDRs");
+pub(crate) fn node(errors: &mut Errors, object: &Value) {
+    let spec = field(object, "spec");
+    taints(errors, spec, &Path::new("metadata").child("taints"));
+
+    let cidrs_path = Path::new("spec.podCIDRs");
     for (i, cidr) in strings(spec, "podCIDRs").enumerate() {
-        invalid_all(errs, &at.index(i), cidr, names::cidr(cidr));
+        invalid_all(errors, &cidrs_path.index(i), cidr, names::cidr(cidr));
     }
+
     let families: HashSet<bool> =
         strings(spec, "podCIDRs").filter(|cidr| cidr.contains('/')).map(|cidr| cidr.contains(':')).collect();
     if list(spec, "podCIDRs").len() > families.len().max(1) {
         let detail = "may specify no more than one CIDR for each IP family";
-        errs.push(FieldError::invalid(at, shown(spec, "podCIDRs"), detail));
+        errors.push(FieldError::invalid(cidrs_path, shown(spec, "podCIDRs"), detail));
     }
-    node_status(errs, obj);
+
+    node_status(errors, object);
 }
 
-pub(crate) fn node_status(errs: &mut Errors, obj: &Value) {
-    let status = field(obj, "status");
+pub(crate) fn node_status(errors: &mut Errors, object: &Value) {
+    let status = field(object, "status");
     let path = Path::new("status");
     for key in ["capacity", "allocatable"] {
         for (name, amount) in entries(status, key) {
-            super::pod::resources::amount(errs, name, amount, &path.child(key).child(name));
+            super::pod::resources::amount(errors, name, amount, &path.child(key).child(name));
         }
     }
     if let Some(capacity) = meta::i64_at(status, &["nodeInfo", "swap", "capacity"]).filter(|capacity| *capacity <= 0) {
-        errs.push(FieldError::invalid("status.nodeInfo.swap.capacity", capacity, "must be greater than 0"));
+        errors.push(FieldError::invalid("status.nodeInfo.swap.capacity", capacity, "must be greater than 0"));
     }
 }
 
-pub(crate) fn node_addresses(errs: &mut Errors, obj: &Value) {
+pub(crate) fn node_addresses(errors: &mut Errors, object: &Value) {
     let mut seen = HashSet::new();
-    for (address, at) in indexed(field(obj, "status"), "addresses", &Path::new("status")) {
+    for (address, address_path) in indexed(field(object, "status"), "addresses", &Path::new("status")) {
         if !seen.insert((text(address, "type"), text(address, "address"))) {
-            errs.push(FieldError::duplicate(at, address.clone()));
+            errors.push(FieldError::duplicate(address_path, address.clone()));
         }
     }
 }
 
-fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
+fn taints(errors: &mut Errors, spec: &Value, path: &Path) {
     let taints = list(spec, "taints");
     let mut seen = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
-        let at = path.index(i);
+        let taint_path = path.index(i);
         let key = text(taint, "key");
-        invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
+        invalid_all(errors, &taint_path.child("key"), key, names::qualified_name(key));
         let problems = names::label_value(text(taint, "value"));
         if !problems.is_empty() {
-            errs.push(FieldError::invalid(at.child("value"), text(taint, "value"), problems.join(";")));
+            errors.push(FieldError::invalid(taint_path.child("value"), text(taint, "value"), problems.join(";")));
         }
 
         if text(taint, "effect").is_empty() {
-            errs.push(FieldError::required(at.child("effect"), ""));
+            errors.push(FieldError::required(taint_path.child("effect"), ""));
         } else {
-            one_of(errs, taint, "effect", &at, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
+            one_of(errors, taint, "effect", &taint_path, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         }
 
         if !seen.insert((key, text(taint, "effect"))) {
             let value = json!({"Key": key, "Value": text(taint, "value"), "Effect": text(taint, "effect"), "TimeAdded": shown(taint, "timeAdded")});
-            let mut error = FieldError::duplicate(&at, value);
+            let mut error = FieldError::duplicate(&taint_path, value);
             error.detail = "taints must be unique by key and effect pair".into();
-            errs.push(error);
+            errors.push(error);
         }
     }
 }
 
-pub(crate) fn node_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let spec_field = |obj: &Value, key: &str| meta::at(obj, &["spec", key]).cloned().unwrap_or(Value::Null);
+pub(crate) fn node_update(errors: &mut Errors, new: &Value, old: &Value) {
+    let spec_field = |object: &Value, key: &str| meta::at(object, &["spec", key]).cloned().unwrap_or(Value::Null);
     let before = spec_field(old, "podCIDRs");
     let after = spec_field(new, "podCIDRs");
     if !before.is_null() && before != after {
         let detail = "node updates may not change podCIDR except from \"\" to valid";
-        errs.push(FieldError::forbidden("spec.podCIDRs", detail));
+        errors.push(FieldError::forbidden("spec.podCIDRs", detail));
     }
 
     let before = spec_field(old, "providerID");
     let after = spec_field(new, "providerID");
     if !before.is_null() && before != after {
         let detail = "node updates may not change providerID except from \"\" to valid";
-        errs.push(FieldError::forbidden("spec.providerID", detail));
+        errors.push(FieldError::forbidden("spec.providerID", detail));
     }
 
     if spec_field(old, "externalID") != spec_field(new, "externalID") {
-        errs.push(FieldError::forbidden("spec.externalID", "may not be updated"));
+        errors.push(FieldError::forbidden("spec.externalID", "may not be updated"));
     }
 }
 
-fn data_keys(errs: &mut Errors, obj: &Value, field: &str) -> usize {
+fn data_keys(errors: &mut Errors, object: &Value, field: &str) -> usize {
     let mut size = 0;
-    let mut sorted: Vec<(&String, &Value)> = meta::map_at(obj, &[field]).into_iter().flat_map(Map::iter).collect();
+    let mut sorted: Vec<(&String, &Value)> = meta::map_at(object, &[field]).into_iter().flat_map(Map::iter).collect();
     sorted.sort_by_key(|(key, _)| *key);
     for (key, value) in sorted {
-        invalid_all(errs, &Path::new(field).key(key), key.clone(), names::config_map_key(key));
+        invalid_all(errors, &Path::new(field).key(key), key.clone(), names::config_map_key(key));
         let text = value.as_str().unwrap_or_default();
-        size += if field == "data" && obj.get("type").is_none() { text.len() } else { decoded_len(text) };
+        size += if field == "data" && object.get("type").is_none() { text.len() } else { decoded_len(text) };
     }
     size
 }
@@ -113,19 +116,19 @@ fn decoded_len(text: &str) -> usize {
     skiff_types::base64::decode(text).map_or(text.len(), |bytes| bytes.len())
 }
 
-pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
-    let binary = meta::map_at(obj, &["binaryData"]);
-    let mut duplicates: Vec<&String> = meta::map_at(obj, &["data"])
+pub(crate) fn config_map(errors: &mut Errors, object: &Value) {
+    let binary = meta::map_at(object, &["binaryData"]);
+    let mut duplicates: Vec<&String> = meta::map_at(object, &["data"])
         .into_iter()
         .flat_map(Map::keys)
         .filter(|key| binary.is_some_and(|binary| binary.contains_key(*key)))
         .collect();
     duplicates.sort();
 
-    let mut size = data_keys(errs, obj, "data");
+    let mut size = data_keys(errors, object, "data");
     for key in duplicates {
         let detail = "duplicate of key present in binaryData";
-        errs.push(FieldError::invalid(Path::new("data").key(key), key.clone(), detail));
+        errors.push(FieldError::invalid(Path::new("data").key(key), key.clone(), detail));
     }
 
     let mut wrapped = Map::new();
@@ -133,62 +136,63 @@ pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
         wrapped.insert("type".into(), "".into());
         wrapped.insert("binaryData".into(), Value::Object(binary.clone()));
     }
-    size += data_keys(errs, &Value::Object(wrapped), "binaryData");
+    size += data_keys(errors, &Value::Object(wrapped), "binaryData");
     if size > DATA_MAX {
-        errs.push(FieldError::too_long("[]", DATA_MAX));
+        errors.push(FieldError::too_long("[]", DATA_MAX));
     }
 }
 
 /// Once `immutable` is set, neither it nor the data may change.
-pub(crate) fn immutable_data(errs: &mut Errors, new: &Value, old: &Value, fields: &[&str]) {
+pub(crate) fn immutable_data(errors: &mut Errors, new: &Value, old: &Value, fields: &[&str]) {
     if !flag(old, "immutable") {
         return;
     }
+
     let path = Path::new("");
     if !flag(new, "immutable") {
-        errs.push(FieldError::forbidden("immutable", "field is immutable when `immutable` is set"));
+        errors.push(FieldError::forbidden("immutable", "field is immutable when `immutable` is set"));
     }
     for field in fields {
         if some(new, field) != some(old, field) {
-            errs.push(FieldError::forbidden(path.child(field), "field is immutable when `immutable` is set"));
+            errors.push(FieldError::forbidden(path.child(field), "field is immutable when `immutable` is set"));
         }
     }
 }
 
-pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
-    let size = data_keys(errs, obj, "data");
+pub(crate) fn secret(errors: &mut Errors, object: &Value) {
+    let size = data_keys(errors, object, "data");
     if size > DATA_MAX {
-        errs.push(FieldError::too_long("data", DATA_MAX));
+        errors.push(FieldError::too_long("data", DATA_MAX));
     }
 
-    let at = |key: &str| Path::new("data").key(key);
-    let encoded = |key: &str| meta::at(obj, &["data", key]).and_then(Value::as_str);
+    let data_path = |key: &str| Path::new("data").key(key);
+    let encoded = |key: &str| meta::at(object, &["data", key]).and_then(Value::as_str);
     let decoded = |key: &str| encoded(key).and_then(skiff_types::base64::decode);
-    match text(obj, "type") {
+    match text(object, "type") {
         "kubernetes.io/service-account-token"
-            if meta::annotation(obj, "kubernetes.io/service-account.name").unwrap_or("").is_empty() =>
+            if meta::annotation(object, "kubernetes.io/service-account.name").unwrap_or("").is_empty() =>
         {
-            let at = Path::new("metadata").child("annotations").key("kubernetes.io/service-account.name");
-            errs.push(FieldError::required(at, ""));
+            let annotation_path = Path::new("metadata").child("annotations").key("kubernetes.io/service-account.name");
+            errors.push(FieldError::required(annotation_path, ""));
         }
         "kubernetes.io/dockercfg" => {
-            json_config(errs, ".dockercfg", encoded(".dockercfg").is_some(), decoded(".dockercfg"))
+            json_config(errors, ".dockercfg", encoded(".dockercfg").is_some(), decoded(".dockercfg"))
         }
         "kubernetes.io/dockerconfigjson" => {
             let key = ".dockerconfigjson";
-            json_config(errs, key, encoded(key).is_some(), decoded(key));
+            json_config(errors, key, encoded(key).is_some(), decoded(key));
         }
         "kubernetes.io/basic-auth" if encoded("username").is_none() && encoded("password").is_none() => {
-            errs.push(FieldError::required(at("username"), ""));
-            errs.push(FieldError::required(at("password"), ""));
+            errors.push(FieldError::required(data_path("username"), ""));
+            errors.push(FieldError::required(data_path("password"), ""));
         }
         "kubernetes.io/ssh-auth" if encoded("ssh-privatekey").unwrap_or("").is_empty() => {
-            errs.push(FieldError::required(at("ssh-privatekey"), ""));
+            errors.push(FieldError::required(data_path("ssh-privatekey"), ""));
         }
         "kubernetes.io/tls" => {
             for key in ["tls.crt", "tls.key"] {
                 if encoded(key).is_none() {
-                    errs.push(FieldError::required(at(key), ""));
+                    errors.push(FieldError::required(data_path(key), ""));
                 }
             }
         }
@@ -196,17 +200,17 @@ pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
     }
 }
 
-fn json_config(errs: &mut Errors, key: &str, is_present: bool, bytes: Option<Vec<u8>>) {
-    let at = Path::new("data").key(key);
+fn json_config(errors: &mut Errors, key: &str, is_present: bool, bytes: Option<Vec<u8>>) {
+    let path = Path::new("data").key(key);
     if !is_present {
-        errs.push(FieldError::required(at, ""));
+        errors.push(FieldError::required(path, ""));
     } else if let Err(error) = skiff_json::from_slice::<Map>(&bytes.unwrap_or_default()) {
         let problem = if error.is_eof() { "unexpected end of JSON input".to_string() } else { error.to_string() };
-        errs.push(FieldError::invalid(at, "<secret contents redacted>", problem));
+        errors.push(FieldError::invalid(path, "<secret contents redacted>", problem));
     }
 }
 
-pub(crate) fn secret_update(errs: &mut Errors, new: &Value, old: &Value) {
-    immutable(errs, new, old, "type", &Path::new(""));
-    immutable_data(errs, new, old, &["data"]);
+pub(crate) fn secret_update(errors: &mut Errors, new: &Value, old: &Value) {
+    immutable(errors, new, old, "type", &Path::new(""));
+    immutable_data(errors, new, old, &["data"]);
 }

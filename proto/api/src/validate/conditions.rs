@@ -12,21 +12,21 @@ const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// The `conditions` of the status at `path`.
-pub(super) fn standard(errs: &mut Errors, status: &Value, path: &Path) {
+pub(super) fn standard(errors: &mut Errors, status: &Value, path: &Path) {
     let mut seen = HashSet::new();
-    for (condition, at) in indexed(status, "conditions", path) {
+    for (condition, condition_path) in indexed(status, "conditions", path) {
         if !seen.insert(text(condition, "type")) {
-            errs.push(FieldError::duplicate(at.child("type"), text(condition, "type")));
+            errors.push(FieldError::duplicate(condition_path.child("type"), text(condition, "type")));
         }
-        formatted(errs, condition, "type", &at, names::qualified_name);
-        one_of(errs, condition, "status", &at, &["False", "True", "Unknown"]);
-        non_negative(errs, condition, "observedGeneration", &at);
+        formatted(errors, condition, "type", &condition_path, names::qualified_name);
+        one_of(errors, condition, "status", &condition_path, &["False", "True", "Unknown"]);
+        non_negative(errors, condition, "observedGeneration", &condition_path);
         if some(condition, "lastTransitionTime").is_none() {
-            errs.push(FieldError::required(at.child("lastTransitionTime"), ""));
+            errors.push(FieldError::required(condition_path.child("lastTransitionTime"), ""));
         }
-        required_formatted(errs, condition, "reason", &at, reason);
-        max_bytes(errs, condition, "reason", &at, REASON_BYTES_MAX);
-        max_bytes(errs, condition, "message", &at, MESSAGE_BYTES_MAX);
+        required_formatted(errors, condition, "reason", &condition_path, reason);
+        max_bytes(errors, condition, "reason", &condition_path, REASON_BYTES_MAX);
+        max_bytes(errors, condition, "message", &condition_path, MESSAGE_BYTES_MAX);
     }
 }
 

@@ -17,47 +17,51 @@ const BINDING_CONDITIONS_MAX: usize = 4;
 const VALUE_BYTES_MAX: usize = 64;
 const NODE_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 
-pub(crate) fn slice(errs: &mut Errors, object: &Value) {
+pub(crate) fn slice(errors: &mut Errors, object: &Value) {
     let spec = field(object, "spec");
-    let at = Path::new("spec");
-    driver(errs, spec, &at);
+    let path = Path::new("spec");
+    driver(errors, spec, &path);
 
     let pool = field(spec, "pool");
-    let of_pool = at.child("pool");
-    required_formatted(errs, pool, "name", &of_pool, pool_name);
-    non_negative(errs, pool, "generation", &of_pool);
+    let of_pool = path.child("pool");
+    required_formatted(errors, pool, "name", &of_pool, pool_name);
+    non_negative(errors, pool, "generation", &of_pool);
     let slices = int(pool, "resourceSliceCount").unwrap_or(0);
     if slices <= 0 {
-        errs.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
+        errors.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
     }
 
-    nodes(errs, spec, &NODE_FIELDS, &at);
+    nodes(errors, spec, &NODE_FIELDS, &path);
     if some(spec, "nodeSelector").is_some_and(|selector| list(selector, "nodeSelectorTerms").len() > 1) {
         let detail = "must have exactly one node selector term";
-        errs.push(FieldError::invalid_without_value(at.child("nodeSelector.nodeSelectorTerms"), detail));
+        errors.push(FieldError::invalid_without_value(path.child("nodeSelector.nodeSelectorTerms"), detail));
     }
 
-    for (entry, at) in named(errs, spec, "devices", DEVICES_MAX, &at) {
+    for (entry, entry_path) in named(errors, spec, "devices", DEVICES_MAX, &path) {
         if flag(spec, "perDeviceNodeSelection") {
-            nodes(errs, entry, &NODE_FIELDS[..3], &at);
+            nodes(errors, entry, &NODE_FIELDS[..3], &entry_path);
         } else if NODE_FIELDS.iter().any(|key| some(entry, key).is_some()) {
             let detail =
                 "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is true";
-            errs.push(FieldError::invalid(&at, Value::Null, detail));
+            errors.push(FieldError::invalid(&entry_path, Value::Null, detail));
         }
-        device(errs, entry, &at);
+        device(errors, entry, &entry_path);
     }
-    for (set, at) in named(errs, spec, "sharedCounters", ITEMS_MAX, &at) {
-        counters(errs, set, &at);
+    for (set, set_path) in named(errors, spec, "sharedCounters", ITEMS_MAX, &path) {
+        counters(errors, set, &set_path);
     }
 }
 
 /// Exactly one of `keys` must select the nodes that can use the devices.
-fn nodes(errs: &mut Errors, parent: &Value, keys: &[&str], at: &Path) {
+fn nodes(errors: &mut Errors, parent: &Value, keys: &[&str], path: &Path) {
     let mut count = 0;
     for (key, value) in keys.iter().filter_map(|key| Some((key, some(parent, key)?))) {
         if *value == false || *value == "" {
-            errs.push(FieldError::invalid(at.child(key), value.clone(), "must be unset rather than false or empty"));
+            errors.push(FieldError::invalid(
+                path.child(key),
+                value.clone(),
+                "must be unset rather than false or empty",
+            ));
         } else {
             count += 1;
         }
@@ -65,14 +69,14 @@ fn nodes(errs: &mut Errors, parent: &Value, keys: &[&str], at: &Path) {
 
     let detail = || format!("exactly one of `{}` is required", keys.join("`, `"));
     match count {
-        0 => errs.push(FieldError::required(at, detail())),
+        0 => errors.push(FieldError::required(path, detail())),
         1 => {}
-        _ => errs.push(FieldError::invalid(at, Value::Null, format!("{}, but multiple fields are set", detail()))),
+        _ => errors.push(FieldError::invalid(path, Value::Null, format!("{}, but multiple fields are set", detail()))),
     }
 
-    formatted_or_empty(errs, parent, "nodeName", at, names::dns1123_subdomain);
+    formatted_or_empty(errors, parent, "nodeName", path, names::dns1123_subdomain);
     if let Some(selector) = some(parent, "nodeSelector") {
-        node_selector(errs, selector, &at.child("nodeSelector"));
+        node_selector(errors, selector, &path.child("nodeSelector"));
     }
 }
 
@@ -86,16 +90,19 @@ fn entry_path(path: &Path, key: &str, max: usize) -> Path {
     }
 }
 
-fn device(errs: &mut Errors, device: &Value, path: &Path) {
+fn device(errors: &mut Errors, device: &Value, path: &Path) {
     const NAME_BYTES_MAX: usize = 63 + 1 + 32;
     for key in ["attributes", "capacity"] {
         for (name, value) in entries(device, key) {
-            let at = entry_path(&path.child(key), name, NAME_BYTES_MAX);
-            invalid_all(errs, &at, name, attribute_name(name));
+            let name_path = entry_path(&path.child(key), name, NAME_BYTES_MAX);
+            invalid_all(errors, &name_path, name, attribute_name(name));
             if key == "attributes" {
-                attribute(errs, value, &at);
+                attribute(errors, value, &name_path);
             } else if some(value, "requestPolicy").is_some() && !flag(device, "allowMultipleAllocations") {
-                errs.push(FieldError::forbidden(at.child("requestPolicy"), "allowMultipleAllocations must be true"));
+                errors.push(FieldError::forbidden(
+                    name_path.child("requestPolicy"),
+                    "allowMultipleAllocations must be true",
+                ));
             }
         }
     }
@@ -103,43 +110,43 @@ fn device(errs: &mut Errors, device: &Value, path: &Path) {
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > ITEMS_MAX {
         let detail = format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}");
-        errs.push(FieldError::invalid(path, count, detail));
+        errors.push(FieldError::invalid(path, count, detail));
     }
 
-    for (taint, at) in bounded(errs, device, "taints", TAINTS_MAX, path) {
-        formatted(errs, taint, "key", &at, names::qualified_name);
-        formatted(errs, taint, "value", &at, names::label_value);
-        required_one_of(errs, taint, "effect", &at, &TAINT_EFFECTS);
+    for (taint, taint_path) in bounded(errors, device, "taints", TAINTS_MAX, path) {
+        formatted(errors, taint, "key", &taint_path, names::qualified_name);
+        formatted(errors, taint, "value", &taint_path, names::label_value);
+        required_one_of(errors, taint, "effect", &taint_path, &TAINT_EFFECTS);
     }
-    for (consumption, at) in indexed(device, "consumesCounters", path) {
-        required_formatted(errs, consumption, "counterSet", &at, names::dns1123_label);
-        counters(errs, consumption, &at);
+    for (consumption, consumption_path) in indexed(device, "consumesCounters", path) {
+        required_formatted(errors, consumption, "counterSet", &consumption_path, names::dns1123_label);
+        counters(errors, consumption, &consumption_path);
     }
 
     let mut seen = HashSet::new();
     for (key, other) in
         [("bindingConditions", "bindingFailureConditions"), ("bindingFailureConditions", "bindingConditions")]
     {
-        for (kind, at) in bounded(errs, device, key, BINDING_CONDITIONS_MAX, path) {
-            invalid_all(errs, &at, kind.clone(), names::qualified_name(kind.as_str().unwrap_or_default()));
+        for (kind, kind_path) in bounded(errors, device, key, BINDING_CONDITIONS_MAX, path) {
+            invalid_all(errors, &kind_path, kind.clone(), names::qualified_name(kind.as_str().unwrap_or_default()));
             if !seen.insert(kind) {
-                errs.push(FieldError::duplicate(at, kind.clone()));
+                errors.push(FieldError::duplicate(kind_path, kind.clone()));
             }
         }
         if list(device, key).is_empty() && !list(device, other).is_empty() {
-            errs.push(FieldError::required(path.child(key), format!("{key} are required to use {other}")));
+            errors.push(FieldError::required(path.child(key), format!("{key} are required to use {other}")));
         }
     }
 }
 
-fn attribute(errs: &mut Errors, attribute: &Value, at: &Path) {
+fn attribute(errors: &mut Errors, attribute: &Value, path: &Path) {
     if attribute.as_object().is_none_or(|values| values.len() != 1) {
-        errs.push(FieldError::invalid(at, attribute.clone(), "exactly one value must be specified"));
+        errors.push(FieldError::invalid(path, attribute.clone(), "exactly one value must be specified"));
     }
     for key in ["string", "version"] {
-        max_bytes(errs, attribute, key, at, VALUE_BYTES_MAX);
+        max_bytes(errors, attribute, key, path, VALUE_BYTES_MAX);
     }
-    formatted_if_set(errs, attribute, "version", at, |version| {
+    formatted_if_set(errors, attribute, "version", path, |version| {
         if crate::cel::is_version(version) {
             Vec::new()
         } else {
@@ -148,24 +155,24 @@ fn attribute(errs: &mut Errors, attribute: &Value, at: &Path) {
     });
 }
 
-fn counters(errs: &mut Errors, parent: &Value, at: &Path) {
+fn counters(errors: &mut Errors, parent: &Value, path: &Path) {
     if entries(parent, "counters").next().is_none() {
-        errs.push(FieldError::required(at.child("counters"), ""));
+        errors.push(FieldError::required(path.child("counters"), ""));
     }
     for (name, _) in entries(parent, "counters") {
-        invalid_all(errs, &entry_path(&at.child("counters"), name, 63), name, names::dns1123_label(name));
+        invalid_all(errors, &entry_path(&path.child("counters"), name, 63), name, names::dns1123_label(name));
     }
 }
 
-pub(crate) fn slice_change(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn slice_change(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = |object: &Value| object.get("spec").cloned().unwrap_or_default();
     let new = spec(new);
     let old = spec(old);
-    let at = Path::new("spec");
+    let path = Path::new("spec");
     for key in ["driver", "nodeName"] {
-        immutable(errs, &new, &old, key, &at);
+        immutable(errors, &new, &old, key, &path);
     }
-    immutable(errs, &new["pool"], &old["pool"], "name", &at.child("pool"));
+    immutable(errors, &new["pool"], &old["pool"], "name", &path.child("pool"));
 }
 
 #[cfg(test)]
@@ -174,9 +181,9 @@ mod tests {
     use skiff_json::json;
 
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
-        let mut errs = Errors::new();
-        rule(&mut errs, &object);
-        let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
+        let mut errors = Errors::new();
+        rule(&mut errors, &object);
+        let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
         assert!(fits, "{object}: {found:?}");
     }

@@ -29,38 +29,38 @@ type Requests<'a> = HashMap<&'a str, HashSet<&'a str>>;
 
 /// The items of a list, or none if it is too long.
 pub(super) fn bounded<'a>(
-    errs: &mut Errors,
+    errors: &mut Errors,
     parent: &'a Value,
     key: &'a str,
     max: usize,
-    at: &Path,
+    path: &Path,
 ) -> Vec<(&'a Value, Path)> {
-    at_most(errs, parent, key, at, max);
-    indexed(parent, key, at).take_while(|_| list(parent, key).len() <= max).collect()
+    at_most(errors, parent, key, path, max);
+    indexed(parent, key, path).take_while(|_| list(parent, key).len() <= max).collect()
 }
 
 /// Like [`bounded`], for items with unique names.
 pub(super) fn named<'a>(
-    errs: &mut Errors,
+    errors: &mut Errors,
     parent: &'a Value,
     key: &'a str,
     max: usize,
-    at: &Path,
+    path: &Path,
 ) -> Vec<(&'a Value, Path)> {
-    let items = bounded(errs, parent, key, max, at);
+    let items = bounded(errors, parent, key, max, path);
     let mut seen = HashSet::new();
-    for (item, at) in &items {
-        formatted(errs, item, "name", at, names::dns1123_label);
+    for (item, item_path) in &items {
+        formatted(errors, item, "name", item_path, names::dns1123_label);
         if !seen.insert(text(item, "name")) {
-            errs.push(FieldError::duplicate(at, text(item, "name")));
+            errors.push(FieldError::duplicate(item_path, text(item, "name")));
         }
     }
     items
 }
 
-pub(super) fn driver(errs: &mut Errors, parent: &Value, at: &Path) {
-    if required(errs, parent, "driver", at) {
-        super::sources::driver_name(errs, text(parent, "driver"), &at.child("driver"));
+pub(super) fn driver(errors: &mut Errors, parent: &Value, path: &Path) {
+    if required(errors, parent, "driver", path) {
+        super::sources::driver_name(errors, text(parent, "driver"), &path.child("driver"));
     }
 }
 
@@ -81,16 +81,16 @@ pub(super) fn attribute_name(name: &str) -> Vec<String> {
     problems
 }
 
-fn selectors(errs: &mut Errors, parent: &Value, at: &Path) {
-    for (selector, at) in bounded(errs, parent, "selectors", ITEMS_MAX, at) {
-        let at = at.child("cel");
+fn selectors(errors: &mut Errors, parent: &Value, path: &Path) {
+    for (selector, selector_path) in bounded(errors, parent, "selectors", ITEMS_MAX, path) {
+        let cel_path = selector_path.child("cel");
         let Some(cel) = some(selector, "cel") else {
-            errs.push(FieldError::required(at, ""));
+            errors.push(FieldError::required(cel_path, ""));
             continue;
         };
-        max_bytes(errs, cel, "expression", &at, DOCUMENT_BYTES_MAX);
+        max_bytes(errors, cel, "expression", &cel_path, DOCUMENT_BYTES_MAX);
         if text(cel, "expression").len() <= DOCUMENT_BYTES_MAX {
-            required_formatted(errs, cel, "expression", &at, |expression| {
+            required_formatted(errors, cel, "expression", &cel_path, |expression| {
                 compile_error(expression, &[("device".to_owned(), Type::Dyn)].into(), ExpectedType::Bool)
                     .into_iter()
                     .collect()
@@ -100,56 +100,56 @@ fn selectors(errs: &mut Errors, parent: &Value, at: &Path) {
 }
 
 /// Validates an opaque JSON object for a driver.
-fn document(errs: &mut Errors, parent: &Value, key: &str, at: &Path) {
+fn document(errors: &mut Errors, parent: &Value, key: &str, path: &Path) {
     match some(parent, key) {
-        None => errs.push(FieldError::required(at.child(key), "")),
+        None => errors.push(FieldError::required(path.child(key), "")),
         Some(value) if !value.is_object() => {
-            errs.push(FieldError::invalid_without_value(at.child(key), "must be a valid JSON object"))
+            errors.push(FieldError::invalid_without_value(path.child(key), "must be a valid JSON object"))
         }
         Some(value) if value.to_string().len() > DOCUMENT_BYTES_MAX => {
-            errs.push(FieldError::too_long(at.child(key), DOCUMENT_BYTES_MAX))
+            errors.push(FieldError::too_long(path.child(key), DOCUMENT_BYTES_MAX))
         }
         Some(_) => {}
     }
 }
 
-fn opaque(errs: &mut Errors, config: &Value, at: &Path) {
-    let at = at.child("opaque");
-    let Some(opaque) = some(config, "opaque") else { return errs.push(FieldError::required(at, "")) };
-    driver(errs, opaque, &at);
-    document(errs, opaque, "parameters", &at);
+fn opaque(errors: &mut Errors, config: &Value, path: &Path) {
+    let opaque_path = path.child("opaque");
+    let Some(opaque) = some(config, "opaque") else { return errors.push(FieldError::required(opaque_path, "")) };
+    driver(errors, opaque, &opaque_path);
+    document(errors, opaque, "parameters", &opaque_path);
 }
 
 /// Validates a device request's class, selectors, count and tolerations.
-fn device_request(errs: &mut Errors, request: &Value, at: &Path) {
-    required_formatted(errs, request, "deviceClassName", at, names::dns1123_subdomain);
-    selectors(errs, request, at);
-    one_of_if_set(errs, request, "allocationMode", at, &["All", "ExactCount"]);
+fn device_request(errors: &mut Errors, request: &Value, path: &Path) {
+    required_formatted(errors, request, "deviceClassName", path, names::dns1123_subdomain);
+    selectors(errors, request, path);
+    one_of_if_set(errors, request, "allocationMode", path, &["All", "ExactCount"]);
 
     let count = int(request, "count");
     match text(request, "allocationMode") {
         "All" if count.is_some_and(|count| count != 0) => {
             let detail = "must not be specified when allocationMode is 'All'";
-            errs.push(FieldError::invalid(at.child("count"), count, detail));
+            errors.push(FieldError::invalid(path.child("count"), count, detail));
         }
         "ExactCount" if count.is_some_and(|count| count <= 0) => {
-            errs.push(FieldError::invalid(at.child("count"), count, "must be greater than zero"));
+            errors.push(FieldError::invalid(path.child("count"), count, "must be greater than zero"));
         }
         _ => {}
     }
 
-    for (toleration, at) in bounded(errs, request, "tolerations", TOLERATIONS_MAX, at) {
-        formatted_or_empty(errs, toleration, "key", &at, names::qualified_name);
+    for (toleration, toleration_path) in bounded(errors, request, "tolerations", TOLERATIONS_MAX, path) {
+        formatted_or_empty(errors, toleration, "key", &toleration_path, names::qualified_name);
         match text(toleration, "operator") {
             "Exists" if !text(toleration, "value").is_empty() => {
                 let detail = "must be empty for operator `Exists`";
-                errs.push(FieldError::invalid(at.child("value"), text(toleration, "value"), detail));
+                errors.push(FieldError::invalid(toleration_path.child("value"), text(toleration, "value"), detail));
             }
-            "Equal" => formatted(errs, toleration, "value", &at, names::label_value),
-            _ => required_one_of(errs, toleration, "operator", &at, &["Equal", "Exists"]),
+            "Equal" => formatted(errors, toleration, "value", &toleration_path, names::label_value),
+            _ => required_one_of(errors, toleration, "operator", &toleration_path, &["Equal", "Exists"]),
         }
         if !text(toleration, "effect").is_empty() {
-            one_of(errs, toleration, "effect", &at, &TAINT_EFFECTS);
+            one_of(errors, toleration, "effect", &toleration_path, &TAINT_EFFECTS);
         }
     }
 }
@@ -161,7 +161,7 @@ fn requests(claim: &Value) -> Requests<'_> {
         .collect()
 }
 
-fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &Path) {
+fn request_reference(errors: &mut Errors, name: &str, known: &Requests<'_>, path: &Path) {
     let (request, alternative) = name.split_once('/').map_or((name, None), |(request, other)| (request, Some(other)));
     let is_known = known
         .get(request)
@@ -169,97 +169,106 @@ fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &P
     if !is_known {
         let detail =
             "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-        errs.push(FieldError::invalid(at, name, detail));
+        errors.push(FieldError::invalid(path, name, detail));
     }
 }
 
-fn request_references(errs: &mut Errors, parent: &Value, known: &Requests<'_>, at: &Path) {
+fn request_references(errors: &mut Errors, parent: &Value, known: &Requests<'_>, path: &Path) {
     let mut seen = HashSet::new();
-    for (name, at) in bounded(errs, parent, "requests", ITEMS_MAX, at) {
-        request_reference(errs, name.as_str().unwrap_or_default(), known, &at);
+    for (name, name_path) in bounded(errors, parent, "requests", ITEMS_MAX, path) {
+        request_reference(errors, name.as_str().unwrap_or_default(), known, &name_path);
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at, name.clone()));
+            errors.push(FieldError::duplicate(name_path, name.clone()));
         }
     }
 }
 
-fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
+fn devices(errors: &mut Errors, spec: &Value, path: &Path) {
     let claim = field(spec, "devices");
-    let at = at.child("devices");
-    for (request, at) in named(errs, claim, "requests", ITEMS_MAX, &at) {
+    let devices_path = path.child("devices");
+    for (request, request_path) in named(errors, claim, "requests", ITEMS_MAX, &devices_path) {
         let detail = "exactly one of `exactly` or `firstAvailable` is required";
         match (some(request, "exactly"), list(request, "firstAvailable")) {
-            (None, []) => errs.push(FieldError::required(&at, detail)),
-            (Some(_), [_, ..]) => {
-                errs.push(FieldError::invalid(&at, Value::Null, format!("{detail}, but multiple fields are set")))
-            }
+            (None, []) => errors.push(FieldError::required(&request_path, detail)),
+            (Some(_), [_, ..]) => errors.push(FieldError::invalid(
+                &request_path,
+                Value::Null,
+                format!("{detail}, but multiple fields are set"),
+            )),
             _ => {}
         }
-        for (alternative, at) in named(errs, request, "firstAvailable", ALTERNATIVES_MAX, &at) {
-            device_request(errs, alternative, &at);
+        for (alternative, alternative_path) in named(errors, request, "firstAvailable", ALTERNATIVES_MAX, &request_path)
+        {
+            device_request(errors, alternative, &alternative_path);
         }
         if let Some(exactly) = some(request, "exactly") {
-            device_request(errs, exactly, &at.child("exactly"));
+            device_request(errors, exactly, &request_path.child("exactly"));
         }
     }
 
     let known = requests(claim);
-    for (constraint, at) in bounded(errs, claim, "constraints", ITEMS_MAX, &at) {
-        request_references(errs, constraint, &known, &at);
+    for (constraint, constraint_path) in bounded(errors, claim, "constraints", ITEMS_MAX, &devices_path) {
+        request_references(errors, constraint, &known, &constraint_path);
         match ["matchAttribute", "distinctAttribute"].into_iter().find(|key| some(constraint, key).is_some()) {
-            None => errs
-                .push(FieldError::required(at, "exactly one of `matchAttribute` or `distinctAttribute` is required")),
-            Some(key) => formatted(errs, constraint, key, &at, |name| {
+            None => errors.push(FieldError::required(
+                constraint_path,
+                "exactly one of `matchAttribute` or `distinctAttribute` is required",
+            )),
+            Some(key) => formatted(errors, constraint, key, &constraint_path, |name| {
                 if name.contains('/') { attribute_name(name) } else { vec!["must include a domain".into()] }
             }),
         }
     }
-    for (config, at) in bounded(errs, claim, "config", ITEMS_MAX, &at) {
-        request_references(errs, config, &known, &at);
-        opaque(errs, config, &at);
+    for (config, config_path) in bounded(errors, claim, "config", ITEMS_MAX, &devices_path) {
+        request_references(errors, config, &known, &config_path);
+        opaque(errors, config, &config_path);
     }
 }
 
-pub(crate) fn claim(errs: &mut Errors, object: &Value) {
-    devices(errs, field(object, "spec"), &Path::new("spec"));
+pub(crate) fn claim(errors: &mut Errors, object: &Value) {
+    devices(errors, field(object, "spec"), &Path::new("spec"));
 }
 
 /// An allocation may be set or cleared, but not modified.
-pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn claim_status(errors: &mut Errors, new: &Value, old: &Value) {
     let status = field(new, "status");
     let old_status = field(old, "status");
-    let at = Path::new("status");
+    let path = Path::new("status");
     let mut seen = HashSet::new();
-    for (user, at) in bounded(errs, status, "reservedFor", USERS_MAX, &at) {
+    for (user, user_path) in bounded(errors, status, "reservedFor", USERS_MAX, &path) {
         for key in ["resource", "name", "uid"] {
-            required(errs, user, key, &at);
+            required(errors, user, key, &user_path);
         }
         if !seen.insert(text(user, "uid")) {
-            errs.push(FieldError::duplicate(at, text(user, "uid")));
+            errors.push(FieldError::duplicate(user_path, text(user, "uid")));
         }
     }
 
     match (some(status, "allocation"), some(old_status, "allocation")) {
         (None, _) if !list(status, "reservedFor").is_empty() => {
             let detail = "may not be specified when `allocated` is not set";
-            errs.push(FieldError::forbidden(at.child("reservedFor"), detail));
+            errors.push(FieldError::forbidden(path.child("reservedFor"), detail));
         }
-        (Some(_), Some(_)) => immutable(errs, status, old_status, "allocation", &at),
+        (Some(_), Some(_)) => immutable(errors, status, old_status, "allocation", &path),
         (Some(allocated), None) => {
-            allocation(errs, allocated, &requests(field(field(new, "spec"), "devices")), &at.child("allocation"))
+            allocation(errors, allocated, &requests(field(field(new, "spec"), "devices")), &path.child("allocation"))
         }
         (None, _) => {}
     }
 
     let allocated = allocated(new);
     let mut seen = HashSet::new();
-    for (device, at) in indexed(status, "devices", &at) {
-        device_status(errs, device, &at);
+    for (device, device_path) in indexed(status, "devices", &path) {
+        device_status(errors, device, &device_path);
         if !allocated.contains(&identity(device)) {
-            errs.push(FieldError::invalid(&at, identity(device).join("/"), "must be an allocated device in the claim"));
+            errors.push(FieldError::invalid(
+                &device_path,
+                identity(device).join("/"),
+                "must be an allocated device in the claim",
+            ));
         }
         if !seen.insert(identity(device)) {
-            errs.push(FieldError::duplicate(at, identity(device).join("/")));
+            errors.push(FieldError::duplicate(device_path, identity(device).join("/")));
         }
     }
 }
@@ -273,69 +282,72 @@ pub(crate) fn allocated(claim: &Value) -> HashSet<[&str; 4]> {
     meta::list_at(claim, &["status", "allocation", "devices", "results"]).iter().map(identity).collect()
 }
 
-fn device_identity(errs: &mut Errors, device: &Value, at: &Path) {
-    driver(errs, device, at);
-    required_formatted(errs, device, "pool", at, pool_name);
-    formatted(errs, device, "device", at, names::dns1123_label);
-    formatted_if_set(errs, device, "shareID", at, |id| {
+fn device_identity(errors: &mut Errors, device: &Value, path: &Path) {
+    driver(errors, device, path);
+    required_formatted(errors, device, "pool", path, pool_name);
+    formatted(errors, device, "device", path, names::dns1123_label);
+    formatted_if_set(errors, device, "shareID", path, |id| {
         let is_uuid = id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
             && id.chars().all(|character| matches!(character, '0'..='9' | 'a'..='f' | '-'));
         if is_uuid { Vec::new() } else { vec!["must be a UUID in lower case".into()] }
     });
 }
 
-fn allocation(errs: &mut Errors, allocation: &Value, known: &Requests<'_>, path: &Path) {
+fn allocation(errors: &mut Errors, allocation: &Value, known: &Requests<'_>, path: &Path) {
     let devices = field(allocation, "devices");
-    let at = path.child("devices");
-    for (result, at) in bounded(errs, devices, "results", ITEMS_MAX, &at) {
-        request_reference(errs, text(result, "request"), known, &at.child("request"));
-        device_identity(errs, result, &at);
+    let devices_path = path.child("devices");
+    for (result, result_path) in bounded(errors, devices, "results", ITEMS_MAX, &devices_path) {
+        request_reference(errors, text(result, "request"), known, &result_path.child("request"));
+        device_identity(errors, result, &result_path);
     }
-    for (config, at) in indexed(devices, "config", &at) {
-        required_one_of(errs, config, "source", &at, &["FromClaim", "FromClass"]);
-        request_references(errs, config, known, &at);
-        opaque(errs, config, &at);
+    for (config, config_path) in indexed(devices, "config", &devices_path) {
+        required_one_of(errors, config, "source", &config_path, &["FromClaim", "FromClass"]);
+        request_references(errors, config, known, &config_path);
+        opaque(errors, config, &config_path);
     }
+
     if let Some(selector) = some(allocation, "nodeSelector") {
-        node_selector(errs, selector, &path.child("nodeSelector"));
+        node_selector(errors, selector, &path.child("nodeSelector"));
     }
 }
 
-fn device_status(errs: &mut Errors, device: &Value, at: &Path) {
-    device_identity(errs, device, at);
-    at_most(errs, device, "conditions", at, 8);
-    super::conditions::standard(errs, device, at);
+fn device_status(errors: &mut Errors, device: &Value, path: &Path) {
+    device_identity(errors, device, path);
+    at_most(errors, device, "conditions", path, 8);
+    super::conditions::standard(errors, device, path);
     if some(device, "data").is_some() {
-        document(errs, device, "data", at);
+        document(errors, device, "data", path);
     }
+
     let network = field(device, "networkData");
-    let at = at.child("networkData");
+    let network_data_path = path.child("networkData");
     let mut seen = HashSet::new();
-    max_bytes(errs, network, "interfaceName", &at, 256);
-    max_bytes(errs, network, "hardwareAddress", &at, 128);
-    for (ip, at) in bounded(errs, network, "ips", 16, &at) {
-        invalid_all(errs, &at, ip.clone(), names::interface_address(ip.as_str().unwrap_or_default()));
+    max_bytes(errors, network, "interfaceName", &network_data_path, 256);
+    max_bytes(errors, network, "hardwareAddress", &network_data_path, 128);
+    for (ip, ip_path) in bounded(errors, network, "ips", 16, &network_data_path) {
+        invalid_all(errors, &ip_path, ip.clone(), names::interface_address(ip.as_str().unwrap_or_default()));
         if !seen.insert(ip) {
-            errs.push(FieldError::duplicate(at, ip.clone()));
+            errors.push(FieldError::duplicate(ip_path, ip.clone()));
         }
     }
 }
 
-pub(crate) fn template(errs: &mut Errors, object: &Value) {
+pub(crate) fn template(errors: &mut Errors, object: &Value) {
     let spec = field(object, "spec");
-    let at = Path::new("spec");
-    metadata::of_template(errs, spec, &at);
-    devices(errs, field(spec, "spec"), &at.child("spec"));
+    let path = Path::new("spec");
+    metadata::of_template(errors, spec, &path);
+    devices(errors, field(spec, "spec"), &path.child("spec"));
 }
 
-pub(crate) fn class(errs: &mut Errors, object: &Value) {
+pub(crate) fn class(errors: &mut Errors, object: &Value) {
     let spec = field(object, "spec");
-    let at = Path::new("spec");
-    selectors(errs, spec, &at);
-    for (config, at) in bounded(errs, spec, "config", ITEMS_MAX, &at) {
-        opaque(errs, config, &at);
+    let path = Path::new("spec");
+    selectors(errors, spec, &path);
+    for (config, config_path) in bounded(errors, spec, "config", ITEMS_MAX, &path) {
+        opaque(errors, config, &config_path);
     }
-    formatted_if_set(errs, spec, "extendedResourceName", &at, |name| {
+
+    formatted_if_set(errors, spec, "extendedResourceName", &path, |name| {
         if super::pod::resources::is_extended(name) {
             Vec::new()
         } else {
@@ -350,9 +362,9 @@ mod tests {
     use skiff_json::json;
 
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
-        let mut errs = Errors::new();
-        rule(&mut errs, &object);
-        let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
+        let mut errors = Errors::new();
+        rule(&mut errors, &object);
+        let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
         assert!(fits, "{object}: {found:?}");
     }

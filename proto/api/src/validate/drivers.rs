@@ -24,183 +24,192 @@ fn spec(object: &Value) -> (&Value, Path) {
     (object.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
 }
 
-pub(crate) fn driver(errs: &mut Errors, object: &Value) {
-    let (spec, at) = spec(object);
+pub(crate) fn driver(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec(object);
     for mode in list(spec, "volumeLifecycleModes") {
         if !["Ephemeral", "Persistent"].iter().any(|known| mode == known) {
-            let at = at.child("volumeLifecycleModes");
-            errs.push(FieldError::not_supported(at, mode.clone(), &["Ephemeral", "Persistent"]));
+            let modes_path = path.child("volumeLifecycleModes");
+            errors.push(FieldError::not_supported(modes_path, mode.clone(), &["Ephemeral", "Persistent"]));
         }
     }
 
-    one_of_if_set(errs, spec, "fsGroupPolicy", &at, &["File", "None", "ReadWriteOnceWithFSType"]);
+    one_of_if_set(errors, spec, "fsGroupPolicy", &path, &["File", "None", "ReadWriteOnceWithFSType"]);
     if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|seconds| *seconds < 10) {
         let detail = "must be greater than or equal to 10 seconds";
-        errs.push(FieldError::invalid(at.child("nodeAllocatableUpdatePeriodSeconds"), seconds, detail));
+        errors.push(FieldError::invalid(path.child("nodeAllocatableUpdatePeriodSeconds"), seconds, detail));
     }
 
     let mut audiences = HashSet::new();
     for (i, request) in list(spec, "tokenRequests").iter().enumerate() {
-        let at = at.child("tokenRequests").index(i);
+        let request_path = path.child("tokenRequests").index(i);
         if !audiences.insert(text(request, "audience")) {
-            errs.push(FieldError::duplicate(at.child("audience"), text(request, "audience")));
+            errors.push(FieldError::duplicate(request_path.child("audience"), text(request, "audience")));
         }
         if let Some(seconds) = int(request, "expirationSeconds").filter(|seconds| !TOKEN_SECONDS.contains(seconds)) {
-            let detail = match seconds < 600 {
-                true => "may not specify a duration less than 10 minutes",
-                false => "may not specify a duration larger than 2^32 seconds",
+            let detail = if seconds < 600 {
+                "may not specify a duration less than 10 minutes"
+            } else {
+                "may not specify a duration larger than 2^32 seconds"
             };
-            errs.push(FieldError::invalid(at.child("expirationSeconds"), seconds, detail));
+            errors.push(FieldError::invalid(request_path.child("expirationSeconds"), seconds, detail));
         }
     }
 }
 
-pub(crate) fn driver_change(errs: &mut Errors, new: &Value, old: &Value) {
-    let (new, at) = spec(new);
+pub(crate) fn driver_change(errors: &mut Errors, new: &Value, old: &Value) {
+    let (new, path) = spec(new);
     let (old, _) = spec(old);
     if some(new, "attachRequired") != some(old, "attachRequired") {
         // The misspelled field name matches upstream.
-        errs.push(FieldError::invalid(at.child("attachedRequired"), shown(new, "attachRequired"), IMMUTABLE));
+        errors.push(FieldError::invalid(path.child("attachedRequired"), shown(new, "attachRequired"), IMMUTABLE));
     }
-    immutable(errs, new, old, "volumeLifecycleModes", &at);
+    immutable(errors, new, old, "volumeLifecycleModes", &path);
 }
 
-pub(crate) fn node(errs: &mut Errors, object: &Value) {
-    let (spec, at) = spec(object);
+pub(crate) fn node(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec(object);
     let mut seen = HashSet::new();
     for (i, entry) in list(spec, "drivers").iter().enumerate() {
-        let at = at.child("drivers").index(i);
+        let entry_path = path.child("drivers").index(i);
         let name = text(entry, "name");
-        if required(errs, entry, "name", &at) {
-            driver_name(errs, name, &at.child("name"));
+        if required(errors, entry, "name", &entry_path) {
+            driver_name(errors, name, &entry_path.child("name"));
         }
-        if required(errs, entry, "nodeID", &at) && text(entry, "nodeID").len() > NODE_ID_BYTES_MAX {
+        if required(errors, entry, "nodeID", &entry_path) && text(entry, "nodeID").len() > NODE_ID_BYTES_MAX {
             let detail = format!("must be {NODE_ID_BYTES_MAX} characters or less");
-            errs.push(FieldError::invalid(at.child("nodeID"), text(entry, "nodeID"), detail));
+            errors.push(FieldError::invalid(entry_path.child("nodeID"), text(entry, "nodeID"), detail));
         }
         if let Some(count) = meta::i64_at(entry, &["allocatable", "count"]).filter(|count| *count < 0) {
-            errs.push(FieldError::invalid(at.child("allocatable").child("count"), count, check::NEGATIVE));
+            errors.push(FieldError::invalid(entry_path.child("allocatable").child("count"), count, check::NEGATIVE));
         }
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errors.push(FieldError::duplicate(entry_path.child("name"), name));
         }
 
         let keys: Vec<&str> = list(entry, "topologyKeys").iter().map(|key| key.as_str().unwrap_or_default()).collect();
         let mut seen = HashSet::new();
         for key in &keys {
             if !seen.insert(key) {
-                errs.push(FieldError::duplicate(&at, *key));
+                errors.push(FieldError::duplicate(&entry_path, *key));
             }
-            invalid_all(errs, &at, *key, names::qualified_name(key));
+            invalid_all(errors, &entry_path, *key, names::qualified_name(key));
         }
     }
 }
 
 /// Drivers may be added or removed, but an existing entry is immutable except for `allocatable`.
-pub(crate) fn node_change(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn node_change(errors: &mut Errors, new: &Value, old: &Value) {
     let fixed = |driver: &Value| {
         let mut driver = driver.clone();
         driver.as_object_mut().map(|fields| fields.shift_remove("allocatable"));
         driver
     };
-    let (new, at) = spec(new);
+
+    let (new, path) = spec(new);
     let (old, _) = spec(old);
     let old: HashMap<_, _> = list(old, "drivers").iter().map(|driver| (text(driver, "name"), fixed(driver))).collect();
+
     for driver in list(new, "drivers") {
         if old.get(text(driver, "name")).is_some_and(|before| *before != fixed(driver)) {
-            errs.push(FieldError::invalid(at.child("drivers"), driver.clone(), IMMUTABLE));
+            errors.push(FieldError::invalid(path.child("drivers"), driver.clone(), IMMUTABLE));
         }
     }
 }
 
-pub(crate) fn capacity(errs: &mut Errors, object: &Value) {
+pub(crate) fn capacity(errors: &mut Errors, object: &Value) {
     let root = Path::new("");
-    if required(errs, object, "storageClassName", &root) {
+    if required(errors, object, "storageClassName", &root) {
         let class = text(object, "storageClassName");
-        invalid_all(errs, &root.child("storageClassName"), class, names::dns1123_subdomain(class));
+        invalid_all(errors, &root.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
     if let Some(topology) = some(object, "nodeTopology") {
-        label_selector(errs, topology, &root.child("nodeTopology"));
+        label_selector(errors, topology, &root.child("nodeTopology"));
     }
     for key in ["capacity", "maximumVolumeSize"] {
         let amount = some(object, key).and_then(Quantity::from_value);
         if amount.is_some_and(|amount| amount.sign() == Ordering::Less) {
-            errs.push(FieldError::invalid(root.child(key), shown(object, key), check::NEGATIVE));
+            errors.push(FieldError::invalid(root.child(key), shown(object, key), check::NEGATIVE));
         }
     }
 }
 
-pub(crate) fn capacity_change(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn capacity_change(errors: &mut Errors, new: &Value, old: &Value) {
     for key in ["nodeTopology", "storageClassName"] {
-        immutable(errs, new, old, key, &Path::new(""));
+        immutable(errors, new, old, key, &Path::new(""));
     }
 }
 
-pub(crate) fn attachment(errs: &mut Errors, object: &Value) {
-    let (spec, at) = spec(object);
-    required(errs, spec, "attacher", &at);
+pub(crate) fn attachment(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec(object);
+    required(errors, spec, "attacher", &path);
+
     let source = spec.get("source").unwrap_or(&Value::Null);
-    let from = at.child("source");
+    let source_path = path.child("source");
     match (some(source, "persistentVolumeName").and_then(Value::as_str), some(source, "inlineVolumeSpec")) {
-        (Some(""), None) => errs.push(FieldError::required(
-            from.child("persistentVolumeName"),
+        (Some(""), None) => errors.push(FieldError::required(
+            source_path.child("persistentVolumeName"),
             "must specify non empty persistentVolumeName",
         )),
         (Some(_), None) => {}
-        (None, Some(volume)) => super::storage::inline_volume(errs, volume, &from.child("inlineVolumeSpec")),
-        (None, None) => errs
-            .push(FieldError::required(from, "must specify exactly one of inlineVolumeSpec and persistentVolumeName")),
-        (Some(_), Some(_)) => errs
-            .push(FieldError::forbidden(from, "must specify exactly one of inlineVolumeSpec and persistentVolumeName")),
+        (None, Some(volume)) => super::storage::inline_volume(errors, volume, &source_path.child("inlineVolumeSpec")),
+        (None, None) => errors.push(FieldError::required(
+            source_path,
+            "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
+        )),
+        (Some(_), Some(_)) => errors.push(FieldError::forbidden(
+            source_path,
+            "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
+        )),
     }
+
     let node = text(spec, "nodeName");
-    invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
+    invalid_all(errors, &path.child("nodeName"), node, names::dns1123_subdomain(node));
 }
 
 /// Validates the names in a new VolumeAttachment.
-pub(crate) fn attachment_names(errs: &mut Errors, object: &Value) {
-    let (spec, at) = spec(object);
+pub(crate) fn attachment_names(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec(object);
     if !text(spec, "attacher").is_empty() {
-        driver_name(errs, text(spec, "attacher"), &at.child("attacher"));
+        driver_name(errors, text(spec, "attacher"), &path.child("attacher"));
     }
     formatted_if_set(
-        errs,
+        errors,
         field(spec, "source"),
         "persistentVolumeName",
-        &at.child("source"),
+        &path.child("source"),
         names::dns1123_subdomain,
     );
 }
 
-pub(crate) fn attachment_status(errs: &mut Errors, object: &Value) {
+pub(crate) fn attachment_status(errors: &mut Errors, object: &Value) {
     for key in ["attachError", "detachError"] {
         let error = field(field(object, "status"), key);
-        let at = Path::new("status").child(key);
-        max_bytes(errs, error, "message", &at, 256 * 1024);
-        in_range(errs, error, "errorCode", &at, 0..=i64::from(i32::MAX));
+        let path = Path::new("status").child(key);
+        max_bytes(errors, error, "message", &path, 256 * 1024);
+        in_range(errors, error, "errorCode", &path, 0..=i64::from(i32::MAX));
     }
 }
 
 /// The spec is immutable.
-pub(crate) fn same_spec(errs: &mut Errors, new: &Value, old: &Value) {
-    immutable(errs, new, old, "spec", &Path::new(""));
+pub(crate) fn same_spec(errors: &mut Errors, new: &Value, old: &Value) {
+    immutable(errors, new, old, "spec", &Path::new(""));
 }
 
-pub(crate) fn attributes_class(errs: &mut Errors, object: &Value) {
+pub(crate) fn attributes_class(errors: &mut Errors, object: &Value) {
     let root = Path::new("");
-    if required(errs, object, "driverName", &root) {
+    if required(errors, object, "driverName", &root) {
         let name = text(object, "driverName");
-        invalid_all(errs, &root.child("driverName"), name, names::qualified_name(&name.to_lowercase()));
+        invalid_all(errors, &root.child("driverName"), name, names::qualified_name(&name.to_lowercase()));
     }
     if meta::map_at(object, &["parameters"]).is_none_or(skiff_json::Map::is_empty) {
-        errs.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
+        errors.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
     }
-    super::storage::parameters(errs, object);
+    super::storage::parameters(errors, object);
 }
 
-pub(crate) fn attributes_class_change(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn attributes_class_change(errors: &mut Errors, new: &Value, old: &Value) {
     for key in ["driverName", "parameters"].iter().filter(|key| some(new, key) != some(old, key)) {
-        errs.push(FieldError::forbidden(*key, format!("updates to {key} are forbidden.")));
+        errors.push(FieldError::forbidden(*key, format!("updates to {key} are forbidden.")));
     }
 }
 
@@ -211,19 +220,19 @@ mod tests {
 
     /// `expect` has one substring per error, in order.
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
-        let mut errs = Errors::new();
-        rule(&mut errs, &object);
-        assert_errors(&errs, expect, &object);
+        let mut errors = Errors::new();
+        rule(&mut errors, &object);
+        assert_errors(&errors, expect, &object);
     }
 
     fn changes(rule: fn(&mut Errors, &Value, &Value), new: Value, old: Value, expect: &[&str]) {
-        let mut errs = Errors::new();
-        rule(&mut errs, &new, &old);
-        assert_errors(&errs, expect, &new);
+        let mut errors = Errors::new();
+        rule(&mut errors, &new, &old);
+        assert_errors(&errors, expect, &new);
     }
 
-    fn assert_errors(errs: &Errors, expect: &[&str], object: &Value) {
-        let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
+    fn assert_errors(errors: &Errors, expect: &[&str], object: &Value) {
+        let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
         assert!(fits, "{object}: {found:?}");
     }

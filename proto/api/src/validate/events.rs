@@ -8,7 +8,7 @@ use skiff_json::Value;
 use skiff_types::meta::{self, names};
 
 /// Rules common to both APIs. `controller` is the API's field name for the reporting controller.
-pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {
+pub(crate) fn common(errors: &mut Errors, event: &Value, controller: &str) {
     let object_namespace = meta::str_at(event, &["involvedObject", "namespace"]);
     let namespace = meta::namespace(event);
     let is_timed = some(event, "eventTime").is_some();
@@ -18,22 +18,26 @@ pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {
         is_timed || object_namespace == namespace
     };
     if !fits {
-        errs.push(FieldError::invalid("involvedObject.namespace", object_namespace, "does not match event.namespace"));
+        errors.push(FieldError::invalid(
+            "involvedObject.namespace",
+            object_namespace,
+            "does not match event.namespace",
+        ));
     }
     if !is_timed {
         return;
     }
 
     match text(event, "reportingComponent") {
-        "" => errs.push(FieldError::required(controller, "")),
-        name => invalid_all(errs, &Path::new(controller), name, names::qualified_name(name)),
+        "" => errors.push(FieldError::required(controller, "")),
+        name => invalid_all(errors, &Path::new(controller), name, names::qualified_name(name)),
     }
     for (key, max) in [("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024)] {
         if key != "message" {
-            required(errs, event, key, &Path::new(""));
+            required(errors, event, key, &Path::new(""));
         }
         if text(event, key).len() > max {
-            errs.push(FieldError::invalid(key, "", format!("can have at most {max} characters")));
+            errors.push(FieldError::invalid(key, "", format!("can have at most {max} characters")));
         }
     }
 }
@@ -45,27 +49,29 @@ fn core_form(event: &Value) -> Value {
 }
 
 /// A new event of `events.k8s.io`.
-pub(crate) fn create(errs: &mut Errors, event: &Value) {
+pub(crate) fn create(errors: &mut Errors, event: &Value) {
     let event = &core_form(event);
-    common(errs, event, "reportingController");
-    series(errs, event);
+    common(errors, event, "reportingController");
+    series(errors, event);
+
     if some(event, "eventTime").is_none() {
-        errs.push(FieldError::required("eventTime", ""));
+        errors.push(FieldError::required("eventTime", ""));
     }
     match text(event, "type") {
         "Normal" | "Warning" => {}
-        "" => errs.push(FieldError::required("type", "")),
-        other => errs.push(FieldError::invalid("type", "", format!("has invalid value: {other}"))),
+        "" => errors.push(FieldError::required("type", "")),
+        other => errors.push(FieldError::invalid("type", "", format!("has invalid value: {other}"))),
     }
+
     for key in
         ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter().filter(|key| value(event, key).is_some())
     {
-        errs.push(FieldError::invalid(key, "", "needs to be unset"));
+        errors.push(FieldError::invalid(key, "", "needs to be unset"));
     }
 }
 
 /// Through `events.k8s.io`, only the series of an event may change.
-pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     const FIXED: [&str; 13] = [
         "involvedObject",
         "reason",
@@ -84,11 +90,11 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
 
     let new = &core_form(new);
     let old = &core_form(old);
-    common(errs, new, "reportingController");
-    series(errs, new);
+    common(errors, new, "reportingController");
+    series(errors, new);
     for key in FIXED.into_iter().filter(|key| value(new, key) != value(old, key)) {
         let name = if key == "reportingComponent" { "reportingController" } else { key };
-        errs.push(FieldError::invalid(name, shown(new, key), IMMUTABLE));
+        errors.push(FieldError::invalid(name, shown(new, key), IMMUTABLE));
     }
 }
 
@@ -97,12 +103,12 @@ fn value<'a>(event: &'a Value, key: &str) -> Option<&'a Value> {
     some(event, key).filter(|value| **value != "" && value.as_object().is_none_or(|fields| !fields.is_empty()))
 }
 
-fn series(errs: &mut Errors, event: &Value) {
+fn series(errors: &mut Errors, event: &Value) {
     let Some(series) = some(event, "series") else { return };
     if int(series, "count").unwrap_or(0) < 2 {
-        errs.push(FieldError::invalid("series.count", "", "should be at least 2"));
+        errors.push(FieldError::invalid("series.count", "", "should be at least 2"));
     }
     if some(series, "lastObservedTime").is_none() {
-        errs.push(FieldError::required("series.lastObservedTime", ""));
+        errors.push(FieldError::required("series.lastObservedTime", ""));
     }
 }

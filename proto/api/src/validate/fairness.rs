@@ -16,7 +16,7 @@ const HASH_BITS_MAX: u32 = 60;
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 /// A mandatory object must match its bootstrap spec.
-fn check_mandatory(errs: &mut Errors, object: &Value, mandatory: &[Value], changes: Option<&str>) {
+fn check_mandatory(errors: &mut Errors, object: &Value, mandatory: &[Value], changes: Option<&str>) {
     let name = meta::name(object);
     if !fairness::is_mandatory(name) {
         return;
@@ -32,172 +32,179 @@ fn check_mandatory(errs: &mut Errors, object: &Value, mandatory: &[Value], chang
     if mandatory.iter().any(|builtin| meta::name(builtin) == name && without(builtin) != without(object)) {
         let exception = changes.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
         let detail = format!("spec of '{name}'{exception} must equal the fixed value");
-        errs.push(FieldError::invalid("spec", shown(object, "spec"), detail));
+        errors.push(FieldError::invalid("spec", shown(object, "spec"), detail));
     }
 }
 
-pub(crate) fn flow_schema(errs: &mut Errors, object: &Value) {
+pub(crate) fn flow_schema(errors: &mut Errors, object: &Value) {
     let spec = shown(object, "spec");
     let path = Path::new("spec");
 
     let precedence = int(&spec, "matchingPrecedence").unwrap_or(0);
-    let at = path.child("matchingPrecedence");
+    let precedence_path = path.child("matchingPrecedence");
     if precedence <= 0 {
-        errs.push(FieldError::invalid(&at, precedence, "must be a positive value"));
+        errors.push(FieldError::invalid(&precedence_path, precedence, "must be a positive value"));
     }
     if precedence > PRECEDENCE_MAX {
-        errs.push(FieldError::invalid(&at, precedence, format!("must not be greater than {PRECEDENCE_MAX}")));
+        errors.push(FieldError::invalid(
+            &precedence_path,
+            precedence,
+            format!("must not be greater than {PRECEDENCE_MAX}"),
+        ));
     }
     if precedence == 1 && meta::name(object) != "exempt" {
         let detail = "only the schema named 'exempt' may have matchingPrecedence 1";
-        errs.push(FieldError::invalid(&at, precedence, detail));
+        errors.push(FieldError::invalid(&precedence_path, precedence, detail));
     }
 
     if let Some(method) = some(&spec, "distinguisherMethod")
         && !["ByNamespace", "ByUser"].contains(&text(method, "type"))
     {
-        let at = path.child("distinguisherMethod").child("type");
-        errs.push(FieldError::not_supported(at, method.clone(), &["ByNamespace", "ByUser"]));
+        let type_path = path.child("distinguisherMethod").child("type");
+        errors.push(FieldError::not_supported(type_path, method.clone(), &["ByNamespace", "ByUser"]));
     }
 
     let level = meta::str_at(&spec, &["priorityLevelConfiguration", "name"]);
-    let at = path.child("priorityLevelConfiguration").child("name");
+    let level_name_path = path.child("priorityLevelConfiguration").child("name");
     match level {
-        "" => errs.push(FieldError::required(at, "must reference a priority level")),
-        level => invalid_all(errs, &at, level, names::dns1123_subdomain(level)),
+        "" => errors.push(FieldError::required(level_name_path, "must reference a priority level")),
+        level => invalid_all(errors, &level_name_path, level, names::dns1123_subdomain(level)),
     }
 
     for (i, rule) in list(&spec, "rules").iter().enumerate() {
-        policy_rule(errs, rule, &path.child("rules").index(i));
+        policy_rule(errors, rule, &path.child("rules").index(i));
     }
-    check_mandatory(errs, object, &fairness::schemas(), None);
-    conditions(errs, object);
+    check_mandatory(errors, object, &fairness::schemas(), None);
+    conditions(errors, object);
 }
 
-fn policy_rule(errs: &mut Errors, rule: &Value, path: &Path) {
+fn policy_rule(errors: &mut Errors, rule: &Value, path: &Path) {
     let subjects = list(rule, "subjects");
     if subjects.is_empty() {
-        errs.push(FieldError::required(path.child("subjects"), "subjects must contain at least one value"));
+        errors.push(FieldError::required(path.child("subjects"), "subjects must contain at least one value"));
     }
     for (i, entry) in subjects.iter().enumerate() {
-        subject(errs, entry, &path.child("subjects").index(i));
+        subject(errors, entry, &path.child("subjects").index(i));
     }
 
     let resources = list(rule, "resourceRules");
     let paths = list(rule, "nonResourceRules");
     if resources.is_empty() && paths.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        errs.push(FieldError::required(path, detail));
+        errors.push(FieldError::required(path, detail));
     }
     for (i, entry) in resources.iter().enumerate() {
-        resource_rule(errs, entry, &path.child("resourceRules").index(i));
+        resource_rule(errors, entry, &path.child("resourceRules").index(i));
     }
     for (i, entry) in paths.iter().enumerate() {
-        path_rule(errs, entry, &path.child("nonResourceRules").index(i));
+        path_rule(errors, entry, &path.child("nonResourceRules").index(i));
     }
 }
 
-fn subject(errs: &mut Errors, subject: &Value, path: &Path) {
+fn subject(errors: &mut Errors, subject: &Value, path: &Path) {
     const KINDS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
     let kind = text(subject, "kind");
     let Some((_, kind_field)) = KINDS.iter().find(|(name, _)| *name == kind) else {
-        errs.push(FieldError::not_supported(path.child("kind"), kind, &KINDS.map(|(name, _)| name)));
+        errors.push(FieldError::not_supported(path.child("kind"), kind, &KINDS.map(|(name, _)| name)));
         return;
     };
 
     match some(subject, kind_field) {
-        None => errs.push(FieldError::required(
+        None => errors.push(FieldError::required(
             path.child(kind_field),
             format!("{kind_field} is required when subject kind is '{kind}'"),
         )),
-        Some(named) => subject_name(errs, named, *kind_field == "serviceAccount", &path.child(kind_field)),
+        Some(named) => subject_name(errors, named, *kind_field == "serviceAccount", &path.child(kind_field)),
     }
 
     // Upstream's order: service account, user, group.
-    for at in [1, 2, 0] {
-        let (other, field) = KINDS[at];
+    for index in [1, 2, 0] {
+        let (other, field) = KINDS[index];
         if field != *kind_field && some(subject, field).is_some() {
             let detail = format!("{field} is forbidden when subject kind is not '{other}'");
-            errs.push(FieldError::forbidden(path.child(field), detail));
+            errors.push(FieldError::forbidden(path.child(field), detail));
         }
     }
 }
 
-fn subject_name(errs: &mut Errors, named: &Value, is_account: bool, path: &Path) {
+fn subject_name(errors: &mut Errors, named: &Value, is_account: bool, path: &Path) {
     let name = text(named, "name");
     if name.is_empty() {
-        errs.push(FieldError::required(path.child("name"), ""));
+        errors.push(FieldError::required(path.child("name"), ""));
     }
     if !is_account {
         return;
     }
+
     if !name.is_empty() && name != "*" {
-        invalid_all(errs, &path.child("name"), name, names::dns1123_subdomain(name));
+        invalid_all(errors, &path.child("name"), name, names::dns1123_subdomain(name));
     }
     match text(named, "namespace") {
-        "" => errs.push(FieldError::required(path.child("namespace"), "must specify namespace for service account")),
-        namespace => invalid_all(errs, &path.child("namespace"), namespace, names::dns1123_label(namespace)),
+        "" => errors.push(FieldError::required(path.child("namespace"), "must specify namespace for service account")),
+        namespace => invalid_all(errors, &path.child("namespace"), namespace, names::dns1123_label(namespace)),
     }
 }
 
 /// Returns whether the list contains `*`, which must then be its only entry. `others` names the other entries in the
 /// error.
-fn wildcard(errs: &mut Errors, rule: &Value, key: &str, others: &str, path: &Path) -> bool {
+fn wildcard(errors: &mut Errors, rule: &Value, key: &str, others: &str, path: &Path) -> bool {
     let values = list(rule, key);
     let has_wildcard = values.iter().any(|entry| entry == "*");
     if has_wildcard && values.len() > 1 {
         let detail = format!("if '*' is present, must not specify other {others}");
-        errs.push(FieldError::invalid(path.child(key), json!(values), detail));
+        errors.push(FieldError::invalid(path.child(key), json!(values), detail));
     }
     has_wildcard
 }
 
-fn verbs(errs: &mut Errors, rule: &Value, path: &Path) {
+fn verbs(errors: &mut Errors, rule: &Value, path: &Path) {
     let verbs = list(rule, "verbs");
     if verbs.is_empty() {
-        errs.push(FieldError::required(path.child("verbs"), "verbs must contain at least one value"));
-    } else if !wildcard(errs, rule, "verbs", "verbs", path)
+        errors.push(FieldError::required(path.child("verbs"), "verbs must contain at least one value"));
+    } else if !wildcard(errors, rule, "verbs", "verbs", path)
         && !verbs.iter().all(|verb| verb.as_str().is_some_and(|verb| VERBS.contains(&verb)))
     {
-        errs.push(FieldError::not_supported(path.child("verbs"), json!(verbs), &VERBS));
+        errors.push(FieldError::not_supported(path.child("verbs"), json!(verbs), &VERBS));
     }
 }
 
-fn resource_rule(errs: &mut Errors, rule: &Value, path: &Path) {
-    verbs(errs, rule, path);
+fn resource_rule(errors: &mut Errors, rule: &Value, path: &Path) {
+    verbs(errors, rule, path);
     for (key, noun, others) in [("apiGroups", "api group", "api groups"), ("resources", "resource", "resources")] {
         if list(rule, key).is_empty() {
-            errs.push(FieldError::required(path.child(key), format!("resource rules must supply at least one {noun}")));
+            errors
+                .push(FieldError::required(path.child(key), format!("resource rules must supply at least one {noun}")));
         } else {
-            wildcard(errs, rule, key, others, path);
+            wildcard(errors, rule, key, others, path);
         }
     }
 
     let namespaces = list(rule, "namespaces");
     if namespaces.is_empty() && !flag(rule, "clusterScope") {
         let detail = "resource rules that are not cluster scoped must supply at least one namespace";
-        errs.push(FieldError::required(path.child("namespaces"), detail));
-    } else if !wildcard(errs, rule, "namespaces", "namespaces", path) {
+        errors.push(FieldError::required(path.child("namespaces"), detail));
+    } else if !wildcard(errors, rule, "namespaces", "namespaces", path) {
         for (i, namespace) in namespaces.iter().enumerate() {
             let namespace = namespace.as_str().unwrap_or_default();
             let intro = "each member of this list must be '*' or a DNS-1123 label; ";
             let problems = names::dns1123_label(namespace).into_iter().map(|problem| format!("{intro}{problem}"));
-            invalid_all(errs, &path.child("namespaces").index(i), namespace, problems.collect());
+            invalid_all(errors, &path.child("namespaces").index(i), namespace, problems.collect());
         }
     }
 }
 
-fn path_rule(errs: &mut Errors, rule: &Value, path: &Path) {
-    verbs(errs, rule, path);
+fn path_rule(errors: &mut Errors, rule: &Value, path: &Path) {
+    verbs(errors, rule, path);
+
     let urls = list(rule, "nonResourceURLs");
     let key = "nonResourceURLs";
     if urls.is_empty() {
-        errs.push(FieldError::required(path.child(key), "nonResourceURLs must contain at least one value"));
-    } else if !wildcard(errs, rule, key, "non-resource URLs", path) {
+        errors.push(FieldError::required(path.child(key), "nonResourceURLs must contain at least one value"));
+    } else if !wildcard(errors, rule, key, "non-resource URLs", path) {
         for (i, url) in urls.iter().enumerate() {
             let url = url.as_str().unwrap_or_default();
             if let Some(detail) = path_problem(url) {
-                errs.push(FieldError::invalid(path.child(key).index(i), url, detail));
+                errors.push(FieldError::invalid(path.child(key).index(i), url, detail));
             }
         }
     }
@@ -217,29 +224,29 @@ fn path_problem(path: &str) -> Option<&'static str> {
 }
 
 /// Validates status conditions. A status update runs only this check.
-pub(crate) fn conditions(errs: &mut Errors, object: &Value) {
+pub(crate) fn conditions(errors: &mut Errors, object: &Value) {
     let path = Path::new("status").child("conditions");
     let mut seen = HashSet::new();
     for (i, condition) in meta::list_at(object, &["status", "conditions"]).iter().enumerate() {
         let kind = text(condition, "type");
-        let at = path.index(i).child("type");
+        let type_path = path.index(i).child("type");
         if !seen.insert(kind) {
-            errs.push(FieldError::duplicate(&at, kind));
+            errors.push(FieldError::duplicate(&type_path, kind));
         }
         if kind.is_empty() {
-            errs.push(FieldError::required(at, "must not be empty"));
+            errors.push(FieldError::required(type_path, "must not be empty"));
         }
     }
 }
 
-pub(crate) fn level(errs: &mut Errors, object: &Value) {
+pub(crate) fn level(errors: &mut Errors, object: &Value) {
     let spec = shown(object, "spec");
     let path = Path::new("spec");
     let name = meta::name(object);
     let kind = text(&spec, "type");
     if (name == "exempt") != (kind == "Exempt") {
         let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
-        errs.push(FieldError::invalid(path.child("type"), kind, detail));
+        errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
 
     let exempt = some(&spec, "exempt");
@@ -247,85 +254,84 @@ pub(crate) fn level(errs: &mut Errors, object: &Value) {
     match kind {
         "Exempt" => {
             if limited.is_some() {
-                errs.push(FieldError::forbidden(path.child("limited"), "must be nil if the type is not Limited"));
+                errors.push(FieldError::forbidden(path.child("limited"), "must be nil if the type is not Limited"));
             }
             if let Some(exempt) = exempt {
-                shares(errs, exempt, &path.child("exempt"));
+                shares(errors, exempt, &path.child("exempt"));
             }
         }
         "Limited" => {
             if exempt.is_some() {
-                errs.push(FieldError::forbidden(path.child("exempt"), "must be nil if the type is Limited"));
+                errors.push(FieldError::forbidden(path.child("exempt"), "must be nil if the type is Limited"));
             }
             match limited {
                 None => {
-                    errs.push(FieldError::required(path.child("limited"), "must not be empty when type is Limited"))
+                    errors.push(FieldError::required(path.child("limited"), "must not be empty when type is Limited"))
                 }
-                Some(limited) => check_limited(errs, limited, &path.child("limited")),
+                Some(limited) => check_limited(errors, limited, &path.child("limited")),
             }
         }
-        "" => errs.push(FieldError::required(path.child("type"), "")),
-        other => errs.push(FieldError::not_supported(path.child("type"), other, &["Exempt", "Limited"])),
+        "" => errors.push(FieldError::required(path.child("type"), "")),
+        other => errors.push(FieldError::not_supported(path.child("type"), other, &["Exempt", "Limited"])),
     }
 
-    check_mandatory(errs, object, &fairness::levels(), (name == "exempt").then_some("exempt"));
-    conditions(errs, object);
+    check_mandatory(errors, object, &fairness::levels(), (name == "exempt").then_some("exempt"));
+    conditions(errors, object);
 }
 
-fn shares(errs: &mut Errors, spec: &Value, path: &Path) {
-    nominal(errs, spec, path);
-    lendable(errs, spec, path);
+fn shares(errors: &mut Errors, spec: &Value, path: &Path) {
+    nominal(errors, spec, path);
+    lendable(errors, spec, path);
 }
 
-fn nominal(errs: &mut Errors, spec: &Value, path: &Path) {
+fn nominal(errors: &mut Errors, spec: &Value, path: &Path) {
     if let Some(shares) = int(spec, "nominalConcurrencyShares").filter(|shares| *shares < 0) {
         let detail = "must be a non-negative integer";
-        errs.push(FieldError::invalid(path.child("nominalConcurrencyShares"), shares, detail));
+        errors.push(FieldError::invalid(path.child("nominalConcurrencyShares"), shares, detail));
     }
 }
 
-fn lendable(errs: &mut Errors, spec: &Value, path: &Path) {
+fn lendable(errors: &mut Errors, spec: &Value, path: &Path) {
     if let Some(percent) = int(spec, "lendablePercent").filter(|percent| !(0..=100).contains(percent)) {
         let detail = "must be between 0 and 100, inclusive";
-        errs.push(FieldError::invalid(path.child("lendablePercent"), percent, detail));
+        errors.push(FieldError::invalid(path.child("lendablePercent"), percent, detail));
     }
 }
 
-fn check_limited(errs: &mut Errors, spec: &Value, path: &Path) {
-    nominal(errs, spec, path);
-    limit_response(errs, &shown(spec, "limitResponse"), &path.child("limitResponse"));
-    lendable(errs, spec, path);
+fn check_limited(errors: &mut Errors, spec: &Value, path: &Path) {
+    nominal(errors, spec, path);
+    limit_response(errors, &shown(spec, "limitResponse"), &path.child("limitResponse"));
+    lendable(errors, spec, path);
     if let Some(percent) = int(spec, "borrowingLimitPercent").filter(|percent| *percent < 0) {
         let detail = "if specified, must be a non-negative integer";
-        errs.push(FieldError::invalid(path.child("borrowingLimitPercent"), percent, detail));
+        errors.push(FieldError::invalid(path.child("borrowingLimitPercent"), percent, detail));
     }
 }
 
-fn limit_response(errs: &mut Errors, response: &Value, path: &Path) {
-    let at = path.child("queuing");
+fn limit_response(errors: &mut Errors, response: &Value, path: &Path) {
+    let queuing_path = path.child("queuing");
     match (text(response, "type"), some(response, "queuing")) {
         ("Reject", Some(_)) => {
-            errs.push(FieldError::forbidden(at, "must be nil if limited.limitResponse.type is not Limited"))
+            errors.push(FieldError::forbidden(queuing_path, "must be nil if limited.limitResponse.type is not Limited"))
         }
-        ("Queue", None) => {
-            errs.push(FieldError::required(at, "must not be empty if limited.limitResponse.type is Limited"))
-        }
-        ("Queue", Some(spec)) => queuing(errs, spec, &at),
+        ("Queue", None) => errors
+            .push(FieldError::required(queuing_path, "must not be empty if limited.limitResponse.type is Limited")),
+        ("Queue", Some(spec)) => queuing(errors, spec, &queuing_path),
         ("Reject", None) => {}
-        ("", _) => errs.push(FieldError::required(path.child("type"), "")),
-        (other, _) => errs.push(FieldError::not_supported(path.child("type"), other, &["Queue", "Reject"])),
+        ("", _) => errors.push(FieldError::required(path.child("type"), "")),
+        (other, _) => errors.push(FieldError::not_supported(path.child("type"), other, &["Queue", "Reject"])),
     }
 }
 
-fn queuing(errs: &mut Errors, spec: &Value, path: &Path) {
+fn queuing(errors: &mut Errors, spec: &Value, path: &Path) {
     let number = |key: &str| int(spec, key).unwrap_or(0);
     let queues = number("queues");
     let hand = number("handSize");
     for (key, max) in [("queueLengthLimit", i64::MAX), ("queues", QUEUES_MAX)] {
         if number(key) <= 0 {
-            errs.push(FieldError::invalid(path.child(key), number(key), "must be positive"));
+            errors.push(FieldError::invalid(path.child(key), number(key), "must be positive"));
         } else if number(key) > max {
-            errs.push(FieldError::invalid(path.child(key), number(key), format!("must not be greater than {max}")));
+            errors.push(FieldError::invalid(path.child(key), number(key), format!("must not be greater than {max}")));
         }
     }
 
@@ -341,15 +347,15 @@ fn queuing(errs: &mut Errors, spec: &Value, path: &Path) {
     } else {
         return;
     };
-    errs.push(FieldError::invalid(path.child("handSize"), hand, detail));
+    errors.push(FieldError::invalid(path.child("handSize"), hand, detail));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn fields(errs: &[FieldError]) -> Vec<&str> {
-        errs.iter().map(|error| error.field.as_str()).collect()
+    fn fields(errors: &[FieldError]) -> Vec<&str> {
+        errors.iter().map(|error| error.field.as_str()).collect()
     }
 
     #[test]
@@ -360,9 +366,9 @@ mod tests {
             let mut object = json!({"metadata": {"name": "a"}, "spec": {
                 "matchingPrecedence": 100, "priorityLevelConfiguration": {"name": "l"}, "rules": [rule]}});
             object["spec"] = crate::patch::merge_patch(&object["spec"], &change).expect("a merge patch");
-            let mut errs = Errors::new();
-            flow_schema(&mut errs, &object);
-            assert_eq!(fields(&errs), expect, "{change}: {errs:?}");
+            let mut errors = Errors::new();
+            flow_schema(&mut errors, &object);
+            assert_eq!(fields(&errors), expect, "{change}: {errors:?}");
         };
         check(json!({}), &[]);
         check(json!({"matchingPrecedence": 1}), &["spec.matchingPrecedence"]);
@@ -386,9 +392,9 @@ mod tests {
     #[test]
     fn validates_priority_levels() {
         let check = |name: &str, spec: Value, expect: &[&str]| {
-            let mut errs = Errors::new();
-            level(&mut errs, &json!({"metadata": {"name": name}, "spec": spec}));
-            assert_eq!(fields(&errs), expect, "{name} {spec}: {errs:?}");
+            let mut errors = Errors::new();
+            level(&mut errors, &json!({"metadata": {"name": name}, "spec": spec}));
+            assert_eq!(fields(&errors), expect, "{name} {spec}: {errors:?}");
         };
         let queued = |queues: i64, hand: i64| {
             json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue",

@@ -20,45 +20,46 @@ fn is_condition_true(status: &Value, kind: &str) -> bool {
         .any(|condition| text(condition, "type") == kind && text(condition, "status") == "True")
 }
 
-pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
     let status = field(new, "status");
     let old_status = field(old, "status");
     let path = Path::new("status");
-    counts(errs, spec, status, old_status, &path);
-    conditions(errs, status, old_status, &path.child("conditions"));
-    times(errs, spec, status, old_status, &path);
-    indexes(errs, spec, status, &path);
+    counts(errors, spec, status, old_status, &path);
+    conditions(errors, status, old_status, &path.child("conditions"));
+    times(errors, spec, status, old_status, &path);
+    indexes(errors, spec, status, &path);
 }
 
-fn counts(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
+fn counts(errors: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
     let count = |status: &Value, key: &str| int(status, key).unwrap_or(0);
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
-        non_negative(errs, status, key, path);
+        non_negative(errors, status, key, path);
     }
 
     let uncounted = field(status, "uncountedTerminatedPods");
-    let at = path.child("uncountedTerminatedPods");
+    let uncounted_path = path.child("uncountedTerminatedPods");
     let mut seen = HashSet::new();
-    for (uid, at) in ["succeeded", "failed"].into_iter().flat_map(|key| indexed(uncounted, key, &at)) {
+    for (uid, uid_path) in ["succeeded", "failed"].into_iter().flat_map(|key| indexed(uncounted, key, &uncounted_path))
+    {
         if uid == "" {
-            errs.push(FieldError::invalid(at, "", "must not be empty"));
+            errors.push(FieldError::invalid(uid_path, "", "must not be empty"));
         } else if !seen.insert(uid) {
-            errs.push(FieldError::duplicate(at, uid.clone()));
+            errors.push(FieldError::duplicate(uid_path, uid.clone()));
         }
     }
 
     if is_condition_true(status, COMPLETE) || is_condition_true(status, FAILED) {
         for key in ["active", "terminating"].into_iter().filter(|key| count(status, key) > 0) {
-            errs.push(FieldError::invalid(path.child(key), count(status, key), "must be 0 for a finished job"));
+            errors.push(FieldError::invalid(path.child(key), count(status, key), "must be 0 for a finished job"));
         }
         if !list(uncounted, "succeeded").is_empty() || !list(uncounted, "failed").is_empty() {
-            errs.push(FieldError::invalid(at, uncounted.clone(), "must be empty for a finished job"));
+            errors.push(FieldError::invalid(uncounted_path, uncounted.clone(), "must be empty for a finished job"));
         }
     }
     if int(status, "ready").is_some_and(|ready| ready > count(status, "active")) {
         let detail = "cannot set more ready pods than active";
-        errs.push(FieldError::invalid(path.child("ready"), count(status, "ready"), detail));
+        errors.push(FieldError::invalid(path.child("ready"), count(status, "ready"), detail));
     }
 
     // An indexed Job that is scaled down loses the indexes that are out of range.
@@ -68,13 +69,13 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, p
     for key in ["failed", "succeeded"] {
         if count(status, key) < count(old_status, key) && !(key == "succeeded" && may_shrink) {
             let detail = format!("cannot decrease the {key} counter");
-            errs.push(FieldError::invalid(path.child(key), count(status, key), detail));
+            errors.push(FieldError::invalid(path.child(key), count(status, key), detail));
         }
     }
 }
 
-fn conditions(errs: &mut Errors, status: &Value, old_status: &Value, path: &Path) {
-    let mut reject = |detail: String| errs.push(FieldError::invalid_without_value(path, detail));
+fn conditions(errors: &mut Errors, status: &Value, old_status: &Value, path: &Path) {
+    let mut reject = |detail: String| errors.push(FieldError::invalid_without_value(path, detail));
     for kind in [COMPLETE, FAILED, FAILURE_TARGET, SUCCESS] {
         if is_condition_true(old_status, kind) && !is_condition_true(status, kind) {
             reject(format!("cannot disable the {kind}=True condition"));
@@ -94,10 +95,11 @@ fn conditions(errs: &mut Errors, status: &Value, old_status: &Value, path: &Path
     }
 }
 
-fn times(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
+fn times(errors: &mut Errors, spec: &Value, status: &Value, old_status: &Value, path: &Path) {
     let time = |status: &Value, key: &str| meta::time_at(status, &[key]);
     let start = time(status, "startTime");
     let end = time(status, "completionTime");
+
     let problem = match (end, is_condition_true(status, COMPLETE)) {
         (None, true) => Some("is required when the Complete condition is true"),
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
@@ -106,17 +108,19 @@ fn times(errs: &mut Errors, spec: &Value, status: &Value, old_status: &Value, pa
         _ => time(old_status, "completionTime").filter(|before| Some(*before) != end).map(|_| IMMUTABLE),
     };
     if let Some(detail) = problem {
-        errs.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
+        errors.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
     }
+
     let is_paused = flag(spec, "suspend") || is_condition_true(old_status, "Suspended");
     if !is_paused && time(old_status, "startTime").is_some_and(|before| Some(before) != start) {
-        errs.push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
+        errors
+            .push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
     }
 }
 
-fn indexes(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
+fn indexes(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     let mut reject =
-        |key: &str, detail: &str| errs.push(FieldError::invalid(path.child(key), shown(status, key), detail));
+        |key: &str, detail: &str| errors.push(FieldError::invalid(path.child(key), shown(status, key), detail));
     if text(spec, "completionMode") != "Indexed" && !text(status, "completedIndexes").is_empty() {
         reject("completedIndexes", "requires indexed completion mode");
     }

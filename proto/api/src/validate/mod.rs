@@ -42,18 +42,18 @@ use skiff_json::Value;
 use std::collections::HashSet;
 
 /// Validates a new object.
-pub fn create(kind: &Kind, obj: &Value) -> Vec<FieldError> {
-    let mut errs = Errors::new();
-    kind.rules.validate_create(&mut errs, kind.facts(), obj);
-    errs
+pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
+    let mut errors = Errors::new();
+    kind.rules.validate_create(&mut errors, kind.facts(), object);
+    errors
 }
 
 /// Validates an update of the main resource from `old` to `new`.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    ratchet(kind, new, old, |errs, new, old| {
+    ratchet(kind, new, old, |errors, new, old| {
         // Reported twice, once for all kinds and once by the kind's own rules, as upstream.
-        metadata::update_common(errs, new, old);
-        kind.rules.validate_update(errs, kind.facts(), new, old);
+        metadata::update_common(errors, new, old);
+        kind.rules.validate_update(errors, kind.facts(), new, old);
     })
 }
 
@@ -64,89 +64,89 @@ pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// unchanged value.
 fn ratchet(kind: &Kind, new: &Value, old: &Value, validate: impl Fn(&mut Errors, &Value, &Value)) -> Errors {
     let run = |new: &Value, old: &Value| {
-        let mut errs = Errors::new();
-        validate(&mut errs, new, old);
-        errs
+        let mut errors = Errors::new();
+        validate(&mut errors, new, old);
+        errors
     };
 
-    let errs = run(new, old);
-    if errs.is_empty() || !kind.is_builtin() {
-        return errs;
+    let errors = run(new, old);
+    if errors.is_empty() || !kind.is_builtin() {
+        return errors;
     }
 
     let mut defaulted = old.clone();
     crate::defaults::apply_defaults(kind, &mut defaulted);
     // A status write retains the stored spec, without the newer defaults.
     let keeps_spec = new.get("spec") == old.get("spec");
-    let (mut errs, old) =
-        if keeps_spec || defaulted == *old { (errs, old) } else { (run(new, &defaulted), &defaulted) };
+    let (mut errors, old) =
+        if keeps_spec || defaulted == *old { (errors, old) } else { (run(new, &defaulted), &defaulted) };
 
     let existing: HashSet<String> = run(old, old).iter().map(ToString::to_string).collect();
     if !existing.is_empty() {
-        errs.retain(|error| !existing.contains(&error.to_string()));
+        errors.retain(|error| !existing.contains(&error.to_string()));
     }
-    errs
+    errors
 }
 
 /// Validates a pod `resize` update.
 pub fn resize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errs = pod_subresource(kind, new, old);
-    pod::resize(&mut errs, new, old);
-    errs
+    let mut errors = pod_subresource(kind, new, old);
+    pod::resize(&mut errors, new, old);
+    errors
 }
 
 /// Validates a pod `ephemeralcontainers` update.
 pub fn ephemeral_containers(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errs = pod_subresource(kind, new, old);
-    pod::ephemeral_containers(&mut errs, new, old);
-    errs
+    let mut errors = pod_subresource(kind, new, old);
+    pod::ephemeral_containers(&mut errors, new, old);
+    errors
 }
 
 fn pod_subresource(kind: &Kind, new: &Value, old: &Value) -> Errors {
-    ratchet(kind, new, old, |errs, new, old| {
-        metadata::update(errs, new, old);
-        metadata::revalidate(errs, new, metadata::subdomain);
-        pod::common_rules(errs, new);
+    ratchet(kind, new, old, |errors, new, old| {
+        metadata::update(errors, new, old);
+        metadata::revalidate(errors, new, metadata::subdomain);
+        pod::common_rules(errors, new);
     })
 }
 
 /// Validates a `status` update.
 pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    ratchet(kind, new, old, |errs, new, old| {
-        metadata::update_common(errs, new, old);
-        kind.rules.validate_status_update(errs, kind.facts(), new, old);
+    ratchet(kind, new, old, |errors, new, old| {
+        metadata::update_common(errors, new, old);
+        kind.rules.validate_status_update(errors, kind.facts(), new, old);
     })
 }
 
 /// Validates a namespace `finalize` update.
 pub fn finalize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    ratchet(kind, new, old, |errs, new, old| {
-        metadata::update(errs, new, old);
-        for (name, at) in check::indexed(check::field(new, "spec"), "finalizers", &check::Path::new("spec")) {
-            metadata::namespace_finalizer(errs, name, &at);
+    ratchet(kind, new, old, |errors, new, old| {
+        metadata::update(errors, new, old);
+        for (name, name_path) in check::indexed(check::field(new, "spec"), "finalizers", &check::Path::new("spec")) {
+            metadata::namespace_finalizer(errors, name, &name_path);
         }
     })
 }
 
 /// Validates the metadata of a Scale.
 pub fn scale_metadata(scale: &Value) -> Vec<FieldError> {
-    let mut errs = Errors::new();
-    metadata::create(&mut errs, !skiff_types::meta::namespace(scale).is_empty(), scale, metadata::subdomain);
-    errs
+    let mut errors = Errors::new();
+    metadata::create(&mut errors, !skiff_types::meta::namespace(scale).is_empty(), scale, metadata::subdomain);
+    errors
 }
 
 /// Validates a CertificateSigningRequest `approval` update.
 pub fn approval(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errs = Errors::new();
-    metadata::update_common(&mut errs, new, old);
-    metadata::update(&mut errs, new, old);
-    certificates::change(&mut errs, new, old, true);
-    errs
+    let mut errors = Errors::new();
+    metadata::update_common(&mut errors, new, old);
+    metadata::update(&mut errors, new, old);
+    certificates::change(&mut errors, new, old, true);
+    errors
 }
 
 /// Validates a Service's cluster IPs and IP families. Upstream reports these errors first and omits all others.
 pub fn service_addresses(service: &Value) -> Vec<FieldError> {
-    let mut errs = Errors::new();
-    service::cluster_ips(&mut errs, check::field(service, "spec"), &check::Path::new("spec"));
-    errs
+    let mut errors = Errors::new();
+    service::cluster_ips(&mut errors, check::field(service, "spec"), &check::Path::new("spec"));
+    errors
 }

@@ -13,35 +13,37 @@ use skiff_types::quantity::Quantity;
 use std::collections::BTreeSet;
 use std::collections::HashSet;
 
-fn spec_of(obj: &Value) -> (&Value, Path) {
-    (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
+fn spec_of(object: &Value) -> (&Value, Path) {
+    (object.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
 }
 
-pub(crate) fn disruption_budget(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
+pub(crate) fn disruption_budget(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
     if some(spec, "minAvailable").is_some() && some(spec, "maxUnavailable").is_some() {
         let detail = "minAvailable and maxUnavailable cannot be both set";
-        errs.push(FieldError::invalid(&path, spec.clone(), detail));
+        errors.push(FieldError::invalid(&path, spec.clone(), detail));
     }
+
     for key in ["minAvailable", "maxUnavailable"] {
         if let Some(value) = some(spec, key) {
-            int_or_percent(errs, value, &path.child(key));
-            not_more_than_100_percent(errs, value, &path.child(key));
+            int_or_percent(errors, value, &path.child(key));
+            not_more_than_100_percent(errors, value, &path.child(key));
         }
     }
+
     if let Some(selector) = some(spec, "selector") {
-        label_selector(errs, selector, &path.child("selector"));
+        label_selector(errors, selector, &path.child("selector"));
     }
     let policies = ["AlwaysAllow", "IfHealthyBudget"];
-    check::one_of_if_set(errs, spec, "unhealthyPodEvictionPolicy", &path, &policies);
+    check::one_of_if_set(errors, spec, "unhealthyPodEvictionPolicy", &path, &policies);
 }
 
-pub(crate) fn disruption_budget_status(errs: &mut Errors, obj: &Value) {
-    let status = obj.get("status").unwrap_or(&Value::Null);
+pub(crate) fn disruption_budget_status(errors: &mut Errors, object: &Value) {
+    let status = object.get("status").unwrap_or(&Value::Null);
     for key in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
-        non_negative(errs, status, key, &Path::new("status"));
+        non_negative(errors, status, key, &Path::new("status"));
     }
-    super::conditions::standard(errs, status, &Path::new("status"));
+    super::conditions::standard(errors, status, &Path::new("status"));
 }
 
 fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
@@ -79,27 +81,27 @@ fn is_quota_name(name: &str) -> bool {
     QUOTA_NAMES.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
 }
 
-pub(crate) fn quota(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    quota_amounts(errs, spec, "hard", &path);
+pub(crate) fn quota(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    quota_amounts(errors, spec, "hard", &path);
     let resources: Vec<&str> = entries(spec, "hard").map(|(name, _)| name).filter(|name| is_quota_name(name)).collect();
-    scopes(errs, spec, &resources, &path);
+    scopes(errors, spec, &resources, &path);
 }
 
-pub(crate) fn quota_status(errs: &mut Errors, obj: &Value) {
+pub(crate) fn quota_status(errors: &mut Errors, object: &Value) {
     for key in ["hard", "used"] {
-        quota_amounts(errs, field(obj, "status"), key, &Path::new("status"));
+        quota_amounts(errors, field(object, "status"), key, &Path::new("status"));
     }
 }
 
-fn quota_amounts(errs: &mut Errors, holder: &Value, key: &str, path: &Path) {
+fn quota_amounts(errors: &mut Errors, holder: &Value, key: &str, path: &Path) {
     for (name, amount) in entries(holder, key) {
-        let at = path.child(key).key(name);
-        invalid_all(errs, &at, name, names::qualified_name(name));
+        let amount_path = path.child(key).key(name);
+        invalid_all(errors, &amount_path, name, names::qualified_name(name));
         if !name.contains('/') && !is_quota_name(name) {
-            errs.push(FieldError::invalid(&at, name, "must be a standard resource for quota"));
+            errors.push(FieldError::invalid(&amount_path, name, "must be a standard resource for quota"));
         }
-        resources::amount(errs, name, amount, &at);
+        resources::amount(errors, name, amount, &amount_path);
     }
 }
 
@@ -113,24 +115,26 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 
-fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
+fn scopes(errors: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
     // Computed once per scope, even if a scope is repeated.
     let unfit: HashSet<&str> =
         SCOPES.into_iter().filter(|scope| resources.iter().any(|resource| !scope_fits(scope, resource))).collect();
-    let at = path.child("scopes");
+
+    let scopes_path = path.child("scopes");
     let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
     for scope in &scopes {
         if !SCOPES.contains(scope) {
-            invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope");
+            invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope");
         }
         if unfit.contains(scope) {
-            invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope applied to resource");
+            invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope applied to resource");
         }
     }
     if conflict(&scopes.into_iter().collect()) {
-        invalid_among(errs, &at, list(spec, "scopes"), "conflicting scopes");
+        invalid_among(errors, &scopes_path, list(spec, "scopes"), "conflicting scopes");
     }
-    scope_selector(errs, spec, &unfit, path);
+
+    scope_selector(errors, spec, &unfit, path);
 }
 
 fn conflict(scopes: &HashSet<&str>) -> bool {
@@ -140,22 +144,22 @@ fn conflict(scopes: &HashSet<&str>) -> bool {
 }
 
 /// `unfit` has the scopes that do not apply to all of the quota's resources.
-fn scope_selector(errs: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: &Path) {
-    let at = path.child("scopeSelector").child("matchExpressions");
+fn scope_selector(errors: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: &Path) {
+    let expressions_path = path.child("scopeSelector").child("matchExpressions");
     let expressions = meta::list_at(spec, &["scopeSelector", "matchExpressions"]);
     let scopes = texts(expressions, "scopeName");
     if !scopes.is_disjoint(unfit) {
-        invalid_among(errs, &at, expressions, "unsupported scope applied to resource");
+        invalid_among(errors, &expressions_path, expressions, "unsupported scope applied to resource");
     }
     if conflict(&scopes) {
-        invalid_among(errs, &at, expressions, "conflicting scopes");
+        invalid_among(errors, &expressions_path, expressions, "conflicting scopes");
     }
 
     for expression in expressions {
         let scope = text(expression, "scopeName");
         let operator = text(expression, "operator");
         if !SCOPES.contains(&scope) {
-            errs.push(FieldError::invalid(at.child("scopeName"), scope, "unsupported scope"));
+            errors.push(FieldError::invalid(expressions_path.child("scopeName"), scope, "unsupported scope"));
         }
 
         let values = list(expression, "values");
@@ -166,19 +170,23 @@ fn scope_selector(errs: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: 
             let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                           ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
                           ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-            errs.push(FieldError::invalid(at.child("operator"), operator, detail));
+            errors.push(FieldError::invalid(expressions_path.child("operator"), operator, detail));
         }
         match operator {
             "In" | "NotIn" if values.is_empty() => {
                 let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
-                errs.push(FieldError::required(at.child("values"), detail));
+                errors.push(FieldError::required(expressions_path.child("values"), detail));
             }
             "Exists" | "DoesNotExist" if !values.is_empty() => {
                 let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
-                errs.push(FieldError::invalid(at.child("values"), shown(expression, "values"), detail));
+                errors.push(FieldError::invalid(expressions_path.child("values"), shown(expression, "values"), detail));
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
+            other => errors.push(FieldError::invalid(
+                expressions_path.child("operator"),
+                other,
+                "not a valid selector operator",
+            )),
         }
     }
 }
@@ -198,70 +206,77 @@ fn scope_fits(scope: &str, resource: &str) -> bool {
     }
 }
 
-pub(crate) fn quota_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let sorted = |obj: &Value| -> BTreeSet<String> {
-        meta::list_at(obj, &["spec", "scopes"]).iter().filter_map(Value::as_str).map(String::from).collect()
+pub(crate) fn quota_update(errors: &mut Errors, new: &Value, old: &Value) {
+    let sorted = |object: &Value| -> BTreeSet<String> {
+        meta::list_at(object, &["spec", "scopes"]).iter().filter_map(Value::as_str).map(String::from).collect()
     };
     if sorted(new) != sorted(old) {
         let value = meta::at(new, &["spec", "scopes"]).cloned().unwrap_or(Value::Null);
-        errs.push(FieldError::invalid("spec.scopes", value, IMMUTABLE));
+        errors.push(FieldError::invalid("spec.scopes", value, IMMUTABLE));
     }
 }
 
-pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
+pub(crate) fn limit_range(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
     let limits = list(spec, "limits");
     let mut seen = HashSet::new();
     for (i, limit) in limits.iter().enumerate() {
-        let at = path.child("limits").index(i);
+        let limit_path = path.child("limits").index(i);
         let kind = text(limit, "type");
-        invalid_all(errs, &at.child("type"), kind, names::qualified_name(kind));
+        invalid_all(errors, &limit_path.child("type"), kind, names::qualified_name(kind));
         if !kind.contains('/') && !matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim") {
             let detail = "must be a standard limit type or fully qualified";
-            errs.push(FieldError::invalid(at.child("type"), kind, detail));
+            errors.push(FieldError::invalid(limit_path.child("type"), kind, detail));
         }
         if !seen.insert(kind) {
-            errs.push(FieldError::duplicate(at.child("type"), kind));
+            errors.push(FieldError::duplicate(limit_path.child("type"), kind));
         }
 
         if kind == "Pod" {
             for key in ["default", "defaultRequest"] {
                 if meta::map_at(limit, &[key]).is_some_and(|amounts| !amounts.is_empty()) {
-                    errs.push(FieldError::forbidden(at.child(key), "may not be specified when `type` is 'Pod'"));
+                    errors.push(FieldError::forbidden(
+                        limit_path.child(key),
+                        "may not be specified when `type` is 'Pod'",
+                    ));
                 }
             }
         }
         let has_storage = |key: &str| meta::at(limit, &[key, "storage"]).is_some();
         if kind == "PersistentVolumeClaim" && !has_storage("min") && !has_storage("max") {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
-            errs.push(FieldError::required(at.child("limits"), detail));
+            errors.push(FieldError::required(limit_path.child("limits"), detail));
         }
 
-        limit_names(errs, limit, &at);
-        limit_amounts(errs, limit, &at);
+        limit_names(errors, limit, &limit_path);
+        limit_amounts(errors, limit, &limit_path);
     }
 }
 
-fn limit_names(errs: &mut Errors, limit: &Value, path: &Path) {
+fn limit_names(errors: &mut Errors, limit: &Value, path: &Path) {
     let kind = text(limit, "type");
     let keys = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     for key in keys.into_iter().filter(|key| kind != "Pod" || !key.starts_with("default")) {
         for (name, _) in entries(limit, key) {
-            let at = path.child(key).key(name);
+            let resource_path = path.child(key).key(name);
             if matches!(kind, "Pod" | "Container") {
-                resources::resource_name(errs, name, &at);
+                resources::resource_name(errors, name, &resource_path);
                 continue;
             }
-            invalid_all(errs, &at, name, names::qualified_name(name));
+            invalid_all(errors, &resource_path, name, names::qualified_name(name));
             if !name.contains('/') && name != "storage" && !is_quota_name(name) {
-                errs.push(FieldError::invalid(&at, name, "must be a standard resource type or fully qualified"));
+                errors.push(FieldError::invalid(
+                    &resource_path,
+                    name,
+                    "must be a standard resource type or fully qualified",
+                ));
             }
         }
     }
 }
 
 /// The amounts of one limit must be in order: min, default request, default, max.
-fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
+fn limit_amounts(errors: &mut Errors, limit: &Value, path: &Path) {
     let keys: BTreeSet<&String> = ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"]
         .iter()
         .flat_map(|key| amounts(limit, key).into_iter().map(|(name, _)| name))
@@ -287,7 +302,7 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
                 && lesser > greater
             {
                 let detail = format!("{lesser_name} value {lesser} is greater than {greater_name} value {greater}");
-                errs.push(FieldError::invalid(path.child(field).key(name), value.to_string(), detail));
+                errors.push(FieldError::invalid(path.child(field).key(name), value.to_string(), detail));
             }
         }
 
@@ -296,19 +311,19 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
             && default != request
         {
             let detail = format!("default value {default} must equal to defaultRequest value {request} in {name}");
-            errs.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
+            errors.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
         }
 
         let Some(ratio) = amount("maxLimitRequestRatio") else { continue };
-        let at = path.child("maxLimitRequestRatio").key(name);
+        let ratio_path = path.child("maxLimitRequestRatio").key(name);
         if ratio < Quantity::from_units(1, ratio.format()) {
-            errs.push(FieldError::invalid(&at, ratio.to_string(), format!("ratio {ratio} is less than 1")));
+            errors.push(FieldError::invalid(&ratio_path, ratio.to_string(), format!("ratio {ratio} is less than 1")));
         }
         if let (Some(min), Some(max)) = (&min, &max) {
             let max_ratio = max.ratio(min);
             if ratio.milli_value() as f64 / 1000.0 > max_ratio {
                 let detail = format!("ratio {ratio} is greater than max/min = {max_ratio:.6}");
-                errs.push(FieldError::invalid(&at, ratio.to_string(), detail));
+                errors.push(FieldError::invalid(&ratio_path, ratio.to_string(), detail));
             }
         }
     }

@@ -8,40 +8,40 @@ use skiff_json::{Value, json};
 /// Validates an access review. `namespace` is the URL namespace of a LocalSubjectAccessReview.
 pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<FieldError> {
     let spec = field(review, "spec");
-    let mut errs = Errors::new();
+    let mut errors = Errors::new();
     let resource = some(spec, "resourceAttributes");
     let other = some(spec, "nonResourceAttributes");
     match (resource, other) {
         (Some(_), Some(other)) => {
             let value = json!({"Path": text(other, "path"), "Verb": text(other, "verb")});
             let detail = "cannot be specified in combination with resourceAttributes";
-            errs.push(FieldError::invalid("spec.nonResourceAttributes", value, detail));
+            errors.push(FieldError::invalid("spec.nonResourceAttributes", value, detail));
         }
         (None, None) => {
             let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            errs.push(FieldError::invalid("spec.resourceAttributes", Value::Null, detail));
+            errors.push(FieldError::invalid("spec.resourceAttributes", Value::Null, detail));
         }
         _ => {}
     }
 
     if !is_self && text(spec, "user").is_empty() && list(spec, "groups").is_empty() {
-        errs.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
+        errors.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
     }
     for key in ["fieldSelector", "labelSelector"] {
         if let Some(requested) = resource.and_then(|resource| some(resource, key)) {
-            selector(&mut errs, requested, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
+            selector(&mut errors, requested, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
         }
     }
 
     let is_set = |(key, value): (&str, &Value)| !matches!(key, "managedFields" | "namespace") && !value.is_null();
     if entries(review, "metadata").any(is_set) {
-        errs.push(FieldError::invalid_without_value("metadata", "must be empty"));
+        errors.push(FieldError::invalid_without_value("metadata", "must be empty"));
     }
     if let Some(namespace) = namespace {
         if let Some(requested) =
             resource.map(|resource| text(resource, "namespace")).filter(|requested| *requested != namespace)
         {
-            errs.push(FieldError::invalid(
+            errors.push(FieldError::invalid(
                 "spec.resourceAttributes.namespace",
                 requested,
                 "must match metadata.namespace",
@@ -49,35 +49,35 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
         }
         if let Some(other) = other {
             let detail = "disallowed on this kind of request";
-            errs.push(FieldError::invalid("spec.nonResourceAttributes", other.clone(), detail));
+            errors.push(FieldError::invalid("spec.nonResourceAttributes", other.clone(), detail));
         }
     }
-    errs
+    errors
 }
 
-fn selector(errs: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path) {
+fn selector(errors: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path) {
     match (text(selector, "rawSelector"), list(selector, "requirements")) {
         ("", []) => {
-            errs.push(FieldError::required(path.child("requirements"), "requirements or rawSelector is required"))
+            errors.push(FieldError::required(path.child("requirements"), "requirements or rawSelector is required"))
         }
         ("", _) | (_, []) => {}
-        (raw, _) => errs.push(FieldError::invalid(
+        (raw, _) => errors.push(FieldError::invalid(
             path.child("rawSelector"),
             raw,
             "may not be specified together with requirements",
         )),
     }
 
-    for (requirement, at) in indexed(selector, "requirements", path) {
+    for (requirement, requirement_path) in indexed(selector, "requirements", path) {
         let mut found = Errors::new();
-        label_requirement(&mut found, requirement, &at);
+        label_requirement(&mut found, requirement, &requirement_path);
         // A newer client may use additional operators, and field selector keys and values have no required format.
         let is_relevant = |error: &FieldError| {
             error.field.ends_with(".values") || is_of_labels && !error.field.ends_with(".operator")
         };
-        errs.extend(found.into_iter().filter(is_relevant));
+        errors.extend(found.into_iter().filter(is_relevant));
         if !is_of_labels {
-            required(errs, requirement, "key", &at);
+            required(errors, requirement, "key", &requirement_path);
         }
     }
 }

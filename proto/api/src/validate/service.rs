@@ -13,106 +13,107 @@ use std::net::IpAddr;
 
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 
-pub(crate) fn service(errs: &mut Errors, obj: &Value) {
+pub(crate) fn service(errors: &mut Errors, object: &Value) {
     let null = Value::Null;
-    let spec = obj.get("spec").unwrap_or(&null);
+    let spec = object.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
     let kind = text(spec, "type");
     let is_headless = text(spec, "clusterIP") == "None";
 
     if list(spec, "ports").is_empty() && !is_headless && kind != "ExternalName" {
-        errs.push(FieldError::required(path.child("ports"), ""));
+        errors.push(FieldError::required(path.child("ports"), ""));
     }
     match kind {
         "LoadBalancer" => {
             for (i, port) in list(spec, "ports").iter().enumerate() {
                 if int(port, "port") == Some(10250) {
-                    let at = path.child("ports").index(i);
+                    let port_path = path.child("ports").index(i);
                     let detail = "may not expose port 10250 externally since it is used by kubelet";
-                    errs.push(FieldError::invalid(at, 10250, detail));
+                    errors.push(FieldError::invalid(port_path, 10250, detail));
                 }
             }
-            headless_forbidden(errs, is_headless, "LoadBalancer", &path);
+            headless_forbidden(errors, is_headless, "LoadBalancer", &path);
         }
-        "NodePort" => headless_forbidden(errs, is_headless, "NodePort", &path),
-        "ExternalName" => external_name(errs, spec, &path),
+        "NodePort" => headless_forbidden(errors, is_headless, "NodePort", &path),
+        "ExternalName" => external_name(errors, spec, &path),
         _ => {}
     }
 
-    ports(errs, spec, &path.child("ports"));
-    metadata::labels(errs, meta::map_at(spec, &["selector"]), &path.child("selector"));
-    affinity(errs, spec, &path);
+    ports(errors, spec, &path.child("ports"));
+    metadata::labels(errors, meta::map_at(spec, &["selector"]), &path.child("selector"));
+    affinity(errors, spec, &path);
 
     for (i, ip) in list(spec, "externalIPs").iter().enumerate() {
         let ip = ip.as_str().unwrap_or_default();
-        let at = path.child("externalIPs").index(i);
+        let ip_path = path.child("externalIPs").index(i);
         let problems = names::ip(ip);
         if problems.is_empty() {
-            non_special_ip(errs, ip, &at);
+            non_special_ip(errors, ip, &ip_path);
         }
-        invalid_all(errs, &at, ip, problems);
+        invalid_all(errors, &ip_path, ip, problems);
     }
 
-    required_one_of(errs, spec, "type", &path, &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]);
-    node_ports(errs, spec, &path);
-    load_balancer(errs, spec, &path);
-    external_traffic(errs, spec, &path);
+    required_one_of(errors, spec, "type", &path, &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]);
+    node_ports(errors, spec, &path);
+    load_balancer(errors, spec, &path);
+    external_traffic(errors, spec, &path);
     if matches!(kind, "NodePort" | "LoadBalancer" | "ClusterIP") && some(spec, "internalTrafficPolicy").is_none() {
-        errs.push(FieldError::required(path.child("internalTrafficPolicy"), ""));
+        errors.push(FieldError::required(path.child("internalTrafficPolicy"), ""));
     }
-    one_of_if_set(errs, spec, "internalTrafficPolicy", &path, &["Cluster", "Local"]);
-    one_of_if_set(errs, spec, "trafficDistribution", &path, &["PreferClose", "PreferSameZone", "PreferSameNode"]);
-    cluster_ips(errs, spec, &path);
+    one_of_if_set(errors, spec, "internalTrafficPolicy", &path, &["Cluster", "Local"]);
+    one_of_if_set(errors, spec, "trafficDistribution", &path, &["PreferClose", "PreferSameZone", "PreferSameNode"]);
+    cluster_ips(errors, spec, &path);
 }
 
-fn headless_forbidden(errs: &mut Errors, headless: bool, kind: &str, path: &Path) {
+fn headless_forbidden(errors: &mut Errors, headless: bool, kind: &str, path: &Path) {
     if headless {
         let detail = format!("may not be set to 'None' for {kind} services");
-        errs.push(FieldError::invalid(path.child("clusterIPs").index(0), "None", detail));
+        errors.push(FieldError::invalid(path.child("clusterIPs").index(0), "None", detail));
     }
 }
 
-fn external_name(errs: &mut Errors, spec: &Value, path: &Path) {
+fn external_name(errors: &mut Errors, spec: &Value, path: &Path) {
     if !list(spec, "clusterIPs").is_empty() {
         let detail = "may not be set for ExternalName services";
-        errs.push(FieldError::forbidden(path.child("clusterIPs"), detail));
+        errors.push(FieldError::forbidden(path.child("clusterIPs"), detail));
     }
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if some(spec, key).is_some() {
-            errs.push(FieldError::forbidden(path.child(key), "may not be set for ExternalName services"));
+            errors.push(FieldError::forbidden(path.child(key), "may not be set for ExternalName services"));
         }
     }
+
     // One trailing dot makes a name absolute.
     let name = text(spec, "externalName");
     let bare = name.strip_suffix('.').unwrap_or(name);
     if bare.is_empty() {
-        errs.push(FieldError::required(path.child("externalName"), ""));
+        errors.push(FieldError::required(path.child("externalName"), ""));
     } else {
-        invalid_all(errs, &path.child("externalName"), bare, names::dns1123_subdomain(bare));
+        invalid_all(errors, &path.child("externalName"), bare, names::dns1123_subdomain(bare));
     }
 }
 
-fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
+fn ports(errors: &mut Errors, spec: &Value, path: &Path) {
     let ports = list(spec, "ports");
     let mut seen = HashSet::new();
     for (i, port) in ports.iter().enumerate() {
-        let at = path.index(i);
+        let port_path = path.index(i);
         let name = text(port, "name");
         if ports.len() > 1 && name.is_empty() {
-            errs.push(FieldError::required(at.child("name"), ""));
+            errors.push(FieldError::required(port_path.child("name"), ""));
         } else if !name.is_empty() {
-            invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
+            invalid_all(errors, &port_path.child("name"), name, names::dns1123_label(name));
             if !seen.insert(name) {
-                errs.push(FieldError::duplicate(at.child("name"), name));
+                errors.push(FieldError::duplicate(port_path.child("name"), name));
             }
         }
 
         let number = int(port, "port").unwrap_or(0);
-        invalid_all(errs, &at.child("port"), number, names::port_number(number));
-        required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
-        port_number_or_name(errs, port.get("targetPort"), &at.child("targetPort"));
+        invalid_all(errors, &port_path.child("port"), number, names::port_number(number));
+        required_one_of(errors, port, "protocol", &port_path, &["SCTP", "TCP", "UDP"]);
+        port_number_or_name(errors, port.get("targetPort"), &port_path.child("targetPort"));
         if let Some(protocol) = some(port, "appProtocol").and_then(Value::as_str) {
-            invalid_all(errs, &at.child("appProtocol"), protocol, names::qualified_name(protocol));
+            invalid_all(errors, &port_path.child("appProtocol"), protocol, names::qualified_name(protocol));
         }
     }
 
@@ -122,34 +123,41 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
             // Matches how upstream prints the compared value.
             let shown = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
                 "Port": int(port, "port").unwrap_or(0), "TargetPort": 0, "NodePort": 0});
-            errs.push(FieldError::duplicate(path.index(i), shown));
+            errors.push(FieldError::duplicate(path.index(i), shown));
         }
     }
 }
 
-fn affinity(errs: &mut Errors, spec: &Value, path: &Path) {
-    required_one_of(errs, spec, "sessionAffinity", path, &["ClientIP", "None"]);
+fn affinity(errors: &mut Errors, spec: &Value, path: &Path) {
+    required_one_of(errors, spec, "sessionAffinity", path, &["ClientIP", "None"]);
+
     let config = some(spec, "sessionAffinityConfig");
-    let at = path.child("sessionAffinityConfig");
+    let config_path = path.child("sessionAffinityConfig");
     match (text(spec, "sessionAffinity"), config) {
         ("ClientIP", config) => {
             let seconds = config.and_then(|config| meta::i64_at(config, &["clientIP", "timeoutSeconds"]));
             match seconds {
-                None => errs.push(FieldError::required(&at, "when session affinity type is ClientIP")),
+                None => errors.push(FieldError::required(&config_path, "when session affinity type is ClientIP")),
                 Some(seconds) if seconds <= 0 || seconds > AFFINITY_SECONDS_MAX => {
                     let detail = format!("must be greater than 0 and less than {AFFINITY_SECONDS_MAX}");
-                    errs.push(FieldError::invalid(at.child("clientIP").child("timeoutSeconds"), seconds, detail));
+                    errors.push(FieldError::invalid(
+                        config_path.child("clientIP").child("timeoutSeconds"),
+                        seconds,
+                        detail,
+                    ));
                 }
                 Some(_) => {}
             }
         }
-        ("None", Some(_)) => errs.push(FieldError::forbidden(&at, "must not be set when session affinity is None")),
+        ("None", Some(_)) => {
+            errors.push(FieldError::forbidden(&config_path, "must not be set when session affinity is None"))
+        }
         _ => {}
     }
 }
 
 /// Rejects unspecified, loopback and link-local addresses.
-fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
+fn non_special_ip(errors: &mut Errors, ip: &str, path: &Path) {
     let Ok(parsed) = ip.parse::<IpAddr>() else { return };
     let link_local = match parsed {
         IpAddr::V4(v4) => v4.is_link_local(),
@@ -162,7 +170,7 @@ fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
 
     let mut reject_if = |bad: bool, detail: &str| {
         if bad {
-            errs.push(FieldError::invalid(path, ip, detail));
+            errors.push(FieldError::invalid(path, ip, detail));
         }
     };
     reject_if(parsed.is_unspecified(), "may not be unspecified (0.0.0.0 or ::)");
@@ -171,55 +179,55 @@ fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
     reject_if(link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
 }
 
-fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
+fn node_ports(errors: &mut Errors, spec: &Value, path: &Path) {
     let kind = text(spec, "type");
     let mut seen = HashSet::new();
     for (i, port) in list(spec, "ports").iter().enumerate() {
         let Some(number) = int(port, "nodePort").filter(|number| *number != 0) else { continue };
-        let at = path.child("ports").index(i).child("nodePort");
+        let node_port_path = path.child("ports").index(i).child("nodePort");
         if kind == "ClusterIP" {
-            errs.push(FieldError::forbidden(at, "may not be used when `type` is 'ClusterIP'"));
+            errors.push(FieldError::forbidden(node_port_path, "may not be used when `type` is 'ClusterIP'"));
             continue;
         }
         let key = (number, text(port, "protocol"));
         if !seen.insert(key) {
-            errs.push(FieldError::duplicate(at, number));
+            errors.push(FieldError::duplicate(node_port_path, number));
         }
     }
 }
 
-fn load_balancer(errs: &mut Errors, spec: &Value, path: &Path) {
+fn load_balancer(errors: &mut Errors, spec: &Value, path: &Path) {
     let is_load_balancer = text(spec, "type") == "LoadBalancer";
     if !list(spec, "loadBalancerSourceRanges").is_empty() {
-        let at = path.child("LoadBalancerSourceRanges");
+        let ranges_path = path.child("LoadBalancerSourceRanges");
         if !is_load_balancer {
-            errs.push(FieldError::forbidden(&at, "may only be used when `type` is 'LoadBalancer'"));
+            errors.push(FieldError::forbidden(&ranges_path, "may only be used when `type` is 'LoadBalancer'"));
         }
         for (i, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
             let range = range.as_str().unwrap_or_default();
-            invalid_all(errs, &at.index(i), range, names::cidr(range.trim()));
+            invalid_all(errors, &ranges_path.index(i), range, names::cidr(range.trim()));
         }
     }
 
     if some(spec, "allocateLoadBalancerNodePorts").is_none() && is_load_balancer {
-        errs.push(FieldError::required(path.child("allocateLoadBalancerNodePorts"), ""));
+        errors.push(FieldError::required(path.child("allocateLoadBalancerNodePorts"), ""));
     }
     if some(spec, "allocateLoadBalancerNodePorts").is_some() && !is_load_balancer {
-        let at = path.child("allocateLoadBalancerNodePorts");
-        errs.push(FieldError::forbidden(at, "may only be used when `type` is 'LoadBalancer'"));
+        let allocate_path = path.child("allocateLoadBalancerNodePorts");
+        errors.push(FieldError::forbidden(allocate_path, "may only be used when `type` is 'LoadBalancer'"));
     }
 
     if let Some(class) = some(spec, "loadBalancerClass").and_then(Value::as_str) {
-        let at = path.child("loadBalancerClass");
+        let class_path = path.child("loadBalancerClass");
         if is_load_balancer {
-            invalid_all(errs, &at, class, names::qualified_name(class));
+            invalid_all(errors, &class_path, class, names::qualified_name(class));
         } else {
-            errs.push(FieldError::forbidden(at, "may only be used when `type` is 'LoadBalancer'"));
+            errors.push(FieldError::forbidden(class_path, "may only be used when `type` is 'LoadBalancer'"));
         }
     }
 }
 
-fn external_traffic(errs: &mut Errors, spec: &Value, path: &Path) {
+fn external_traffic(errors: &mut Errors, spec: &Value, path: &Path) {
     let policy = text(spec, "externalTrafficPolicy");
     let kind = text(spec, "type");
     let is_external =
@@ -228,38 +236,42 @@ fn external_traffic(errs: &mut Errors, spec: &Value, path: &Path) {
 
     if policy.is_empty() {
         if is_external {
-            errs.push(FieldError::required(path.child("externalTrafficPolicy"), ""));
+            errors.push(FieldError::required(path.child("externalTrafficPolicy"), ""));
         }
     } else if !is_external {
         let detail = "may only be set for externally-accessible services";
-        errs.push(FieldError::invalid(path.child("externalTrafficPolicy"), policy, detail));
+        errors.push(FieldError::invalid(path.child("externalTrafficPolicy"), policy, detail));
     } else {
-        one_of(errs, spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
+        one_of(errors, spec, "externalTrafficPolicy", path, &["Cluster", "Local"]);
     }
 
     if health_port < 0 {
-        errs.push(FieldError::invalid(path.child("healthCheckNodePort"), health_port, NEGATIVE));
+        errors.push(FieldError::invalid(path.child("healthCheckNodePort"), health_port, NEGATIVE));
     } else if health_port > 0 && !(kind == "LoadBalancer" && policy == "Local") {
         let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        errs.push(FieldError::invalid(path.child("healthCheckNodePort"), health_port, detail));
+        errors.push(FieldError::invalid(path.child("healthCheckNodePort"), health_port, detail));
     }
 }
 
-pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(super) fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
     if text(spec, "type") == "ExternalName" {
         return;
     }
-    ip_families(errs, spec, path);
+    ip_families(errors, spec, path);
 
-    let at = path.child("clusterIPs");
+    let cluster_ips_path = path.child("clusterIPs");
     let single = text(spec, "clusterIP");
     let ips = list(spec, "clusterIPs");
     if ips.is_empty() {
         if !single.is_empty() {
-            errs.push(FieldError::required(&at, ""));
+            errors.push(FieldError::required(&cluster_ips_path, ""));
         }
     } else if ips[0].as_str().unwrap_or_default() != single {
-        errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), "first value must match `clusterIP`"));
+        errors.push(FieldError::invalid(
+            &cluster_ips_path,
+            shown(spec, "clusterIPs"),
+            "first value must match `clusterIP`",
+        ));
     }
 
     let families = list(spec, "ipFamilies");
@@ -267,56 +279,58 @@ pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
         match ip.as_str().unwrap_or_default() {
             "None" if ips.len() > 1 => {
                 let detail = "'None' must be the first and only value";
-                errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), detail));
+                errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), detail));
             }
             "None" => {}
-            ip => cluster_ip(errs, &at, i, ip, families.get(i).and_then(Value::as_str)),
+            ip => cluster_ip(errors, &cluster_ips_path, i, ip, families.get(i).and_then(Value::as_str)),
         }
     }
 
     let is_v6 = |ip: &Value| Some(ip.as_str()?.parse::<IpAddr>().ok()?.is_ipv6());
     if matches!(ips, [first, second] if is_v6(first).is_some() && is_v6(first) == is_v6(second)) {
         let detail = "may specify no more than one IP for each IP family";
-        errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), detail));
+        errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), detail));
     }
     if ips.len() > 2 {
-        errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), "may only hold up to 2 values"));
+        errors.push(FieldError::invalid(&cluster_ips_path, shown(spec, "clusterIPs"), "may only hold up to 2 values"));
     }
 }
 
-fn ip_families(errs: &mut Errors, spec: &Value, path: &Path) {
+fn ip_families(errors: &mut Errors, spec: &Value, path: &Path) {
     let families = list(spec, "ipFamilies");
     let mut seen = HashSet::new();
     for (i, family) in families.iter().enumerate() {
         let name = family.as_str().unwrap_or_default();
-        let at = path.child("ipFamilies").index(i);
+        let family_path = path.child("ipFamilies").index(i);
         if !matches!(name, "IPv4" | "IPv6") {
-            errs.push(FieldError::not_supported(&at, name, &["IPv4", "IPv6"]));
+            errors.push(FieldError::not_supported(&family_path, name, &["IPv4", "IPv6"]));
         }
         if !seen.insert(family) {
-            errs.push(FieldError::duplicate(&at, name));
+            errors.push(FieldError::duplicate(&family_path, name));
         }
     }
-    one_of_if_set(errs, spec, "ipFamilyPolicy", path, &["PreferDualStack", "RequireDualStack", "SingleStack"]);
+
+    one_of_if_set(errors, spec, "ipFamilyPolicy", path, &["PreferDualStack", "RequireDualStack", "SingleStack"]);
 }
 
 /// Validates one cluster IP, which must match the `ipFamilies` entry at the same index.
-fn cluster_ip(errs: &mut Errors, path: &Path, index: usize, ip: &str, family: Option<&str>) {
-    let at = path.index(index);
+fn cluster_ip(errors: &mut Errors, path: &Path, index: usize, ip: &str, family: Option<&str>) {
+    let ip_path = path.index(index);
     let problems = names::ip(ip);
     if !problems.is_empty() {
-        return invalid_all(errs, &at, ip, problems);
+        return invalid_all(errors, &ip_path, ip, problems);
     }
+
     let actual = if ip.contains(':') { "IPv6" } else { "IPv4" };
     if let Some(expected @ ("IPv4" | "IPv6")) = family
         && expected != actual
     {
         let detail = format!("expected an {expected} value as indicated by `ipFamilies[{index}]`");
-        errs.push(FieldError::invalid(&at, ip, detail));
+        errors.push(FieldError::invalid(&ip_path, ip, detail));
     }
 }
 
-pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let null = Value::Null;
     let spec = new.get("spec").unwrap_or(&null);
     let old_spec = old.get("spec").unwrap_or(&null);
@@ -327,13 +341,13 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let old_first_ip = list(old_spec, "clusterIPs").first();
     if had_ip && old_first_ip.is_some() && first_ip.is_some() && first_ip != old_first_ip {
         let detail = "may not change once set";
-        errs.push(FieldError::invalid(path.child("clusterIPs").index(0), shown(spec, "clusterIPs"), detail));
+        errors.push(FieldError::invalid(path.child("clusterIPs").index(0), shown(spec, "clusterIPs"), detail));
     }
 
     let are_both_balanced = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
     if are_both_balanced && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
         let detail = "may not change once set";
-        errs.push(FieldError::invalid(path.child("loadBalancerClass"), shown(spec, "loadBalancerClass"), detail));
+        errors.push(FieldError::invalid(path.child("loadBalancerClass"), shown(spec, "loadBalancerClass"), detail));
     }
 
     let checks_health =
@@ -342,83 +356,87 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         && checks_health(old_spec)
         && int(spec, "healthCheckNodePort") != int(old_spec, "healthCheckNodePort")
     {
-        errs.push(FieldError::forbidden(path.child("healthCheckNodePort"), IMMUTABLE));
+        errors.push(FieldError::forbidden(path.child("healthCheckNodePort"), IMMUTABLE));
     }
 }
 
-pub(crate) fn status(errs: &mut Errors, obj: &Value) {
-    let ingress = meta::list_at(obj, &["status", "loadBalancer", "ingress"]);
+pub(crate) fn status(errors: &mut Errors, object: &Value) {
+    let ingress = meta::list_at(object, &["status", "loadBalancer", "ingress"]);
     let path = Path::new("status").child("loadBalancer").child("ingress");
-    if !ingress.is_empty() && meta::str_at(obj, &["spec", "type"]) != "LoadBalancer" {
-        errs.push(FieldError::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'"));
+    if !ingress.is_empty() && meta::str_at(object, &["spec", "type"]) != "LoadBalancer" {
+        errors.push(FieldError::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'"));
         return;
     }
 
     for (i, entry) in ingress.iter().enumerate() {
-        let at = path.index(i);
+        let entry_path = path.index(i);
         let ip = text(entry, "ip");
         let host = text(entry, "hostname");
         if !ip.is_empty() {
-            invalid_all(errs, &at.child("ip"), ip, names::ip(ip));
+            invalid_all(errors, &entry_path.child("ip"), ip, names::ip(ip));
         }
         if !ip.is_empty() && some(entry, "ipMode").is_none() {
-            errs.push(FieldError::required(at.child("ipMode"), "must be specified when `ip` is set"));
+            errors.push(FieldError::required(entry_path.child("ipMode"), "must be specified when `ip` is set"));
         }
         if ip.is_empty() && some(entry, "ipMode").is_some() {
-            errs.push(FieldError::forbidden(at.child("ipMode"), "may not be specified when `ip` is not set"));
+            errors.push(FieldError::forbidden(entry_path.child("ipMode"), "may not be specified when `ip` is not set"));
         }
-        one_of_if_set(errs, entry, "ipMode", &at, &["Proxy", "VIP"]);
+        one_of_if_set(errors, entry, "ipMode", &entry_path, &["Proxy", "VIP"]);
         if !host.is_empty() {
-            invalid_all(errs, &at.child("hostname"), host, names::dns1123_subdomain(host));
+            invalid_all(errors, &entry_path.child("hostname"), host, names::dns1123_subdomain(host));
             if host.parse::<IpAddr>().is_ok() {
-                errs.push(FieldError::invalid(at.child("hostname"), host, "must be a DNS name, not an IP address"));
+                errors.push(FieldError::invalid(
+                    entry_path.child("hostname"),
+                    host,
+                    "must be a DNS name, not an IP address",
+                ));
             }
         }
     }
 }
 
-pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
+pub(crate) fn endpoints(errors: &mut Errors, object: &Value) {
     let path = Path::new("subsets");
-    for (i, subset) in list(obj, "subsets").iter().enumerate() {
-        let at = path.index(i);
+    for (i, subset) in list(object, "subsets").iter().enumerate() {
+        let subset_path = path.index(i);
         if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
-            errs.push(FieldError::required(&at, "must specify `addresses` or `notReadyAddresses`"));
+            errors.push(FieldError::required(&subset_path, "must specify `addresses` or `notReadyAddresses`"));
         }
 
         for name in ["addresses", "notReadyAddresses"] {
             for (address_index, address) in list(subset, name).iter().enumerate() {
-                let at = at.child(name).index(address_index);
+                let address_path = subset_path.child(name).index(address_index);
                 let ip = text(address, "ip");
                 let problems = names::ip(ip);
                 let is_valid = problems.is_empty();
-                invalid_all(errs, &at.child("ip"), ip, problems);
+                invalid_all(errors, &address_path.child("ip"), ip, problems);
                 if !text(address, "hostname").is_empty() {
                     let host = text(address, "hostname");
-                    invalid_all(errs, &at.child("hostname"), host, names::dns1123_label(host));
+                    invalid_all(errors, &address_path.child("hostname"), host, names::dns1123_label(host));
                 }
                 if let Some(node) = some(address, "nodeName").and_then(Value::as_str) {
-                    invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
+                    invalid_all(errors, &address_path.child("nodeName"), node, names::dns1123_subdomain(node));
                 }
                 if is_valid {
-                    non_special_ip(errs, ip, &at.child("ip"));
+                    non_special_ip(errors, ip, &address_path.child("ip"));
                 }
             }
         }
 
         let ports = list(subset, "ports");
         for (port_index, port) in ports.iter().enumerate() {
-            let at = at.child("ports").index(port_index);
+            let port_path = subset_path.child("ports").index(port_index);
             let name = text(port, "name");
             if ports.len() > 1 && name.is_empty() {
-                errs.push(FieldError::required(at.child("name"), ""));
+                errors.push(FieldError::required(port_path.child("name"), ""));
             } else if !name.is_empty() {
-                invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
+                invalid_all(errors, &port_path.child("name"), name, names::dns1123_label(name));
             }
             let number = int(port, "port").unwrap_or(0);
-            invalid_all(errs, &at.child("port"), number, names::port_number(number));
-            required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
+            invalid_all(errors, &port_path.child("port"), number, names::port_number(number));
+            required_one_of(errors, port, "protocol", &port_path, &["SCTP", "TCP", "UDP"]);
             if let Some(protocol) = some(port, "appProtocol").and_then(Value::as_str) {
-                invalid_all(errs, &at.child("appProtocol"), protocol, names::qualified_name(protocol));
+                invalid_all(errors, &port_path.child("appProtocol"), protocol, names::qualified_name(protocol));
             }
         }
     }
@@ -429,103 +447,113 @@ const SLICE_ENDPOINTS_MAX: usize = 1000;
 const SLICE_PORTS_MAX: usize = 20_000;
 const ENDPOINT_ADDRESSES_MAX: usize = 100;
 
-pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
-    let family = text(obj, "addressType");
+pub(crate) fn endpoint_slice(errors: &mut Errors, object: &Value) {
+    let family = text(object, "addressType");
     let root = Path::new("");
-    required_one_of(errs, obj, "addressType", &root, &["FQDN", "IPv4", "IPv6"]);
+    required_one_of(errors, object, "addressType", &root, &["FQDN", "IPv4", "IPv6"]);
 
-    let endpoints = list(obj, "endpoints");
+    let endpoints = list(object, "endpoints");
     if endpoints.len() > SLICE_ENDPOINTS_MAX {
-        errs.push(FieldError::too_many("endpoints", endpoints.len(), SLICE_ENDPOINTS_MAX));
+        errors.push(FieldError::too_many("endpoints", endpoints.len(), SLICE_ENDPOINTS_MAX));
     }
     for (i, endpoint) in endpoints.iter().enumerate() {
-        let at = Path::new("endpoints").index(i);
+        let endpoint_path = Path::new("endpoints").index(i);
         let addresses = list(endpoint, "addresses");
         if addresses.is_empty() {
-            errs.push(FieldError::required(at.child("addresses"), "must contain at least 1 address"));
+            errors.push(FieldError::required(endpoint_path.child("addresses"), "must contain at least 1 address"));
         } else if addresses.len() > ENDPOINT_ADDRESSES_MAX {
-            errs.push(FieldError::too_many(at.child("addresses"), addresses.len(), ENDPOINT_ADDRESSES_MAX));
+            errors.push(FieldError::too_many(
+                endpoint_path.child("addresses"),
+                addresses.len(),
+                ENDPOINT_ADDRESSES_MAX,
+            ));
         }
         for (address_index, address) in addresses.iter().enumerate() {
-            slice_address(errs, address.as_str().unwrap_or_default(), family, &at.child("addresses"), address_index);
+            slice_address(
+                errors,
+                address.as_str().unwrap_or_default(),
+                family,
+                &endpoint_path.child("addresses"),
+                address_index,
+            );
         }
 
         if let Some(node) = some(endpoint, "nodeName").and_then(Value::as_str) {
-            invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
+            invalid_all(errors, &endpoint_path.child("nodeName"), node, names::dns1123_subdomain(node));
         }
         if let Some(host) = some(endpoint, "hostname").and_then(Value::as_str) {
-            invalid_all(errs, &at.child("hostname"), host, names::dns1123_label(host));
+            invalid_all(errors, &endpoint_path.child("hostname"), host, names::dns1123_label(host));
         }
         if let Some(endpoint_hints) = some(endpoint, "hints") {
-            hints(errs, endpoint_hints, &at.child("hints"));
+            hints(errors, endpoint_hints, &endpoint_path.child("hints"));
         }
     }
-    slice_ports(errs, obj);
+    slice_ports(errors, object);
 }
 
-fn hints(errs: &mut Errors, hints: &Value, path: &Path) {
+fn hints(errors: &mut Errors, hints: &Value, path: &Path) {
     const HINTS_MAX: usize = 8;
     for (key, format) in [("forZones", names::label_value as Format), ("forNodes", names::dns1123_subdomain)] {
-        at_most(errs, hints, key, path, HINTS_MAX);
+        at_most(errors, hints, key, path, HINTS_MAX);
         let mut seen = HashSet::new();
-        for (hint, at) in indexed(hints, key, path).filter(|_| list(hints, key).len() <= HINTS_MAX) {
+        for (hint, hint_path) in indexed(hints, key, path).filter(|_| list(hints, key).len() <= HINTS_MAX) {
             if !seen.insert(text(hint, "name")) {
-                errs.push(FieldError::duplicate(at.child("name"), text(hint, "name")));
+                errors.push(FieldError::duplicate(hint_path.child("name"), text(hint, "name")));
             }
-            formatted(errs, hint, "name", &at, format);
+            formatted(errors, hint, "name", &hint_path, format);
         }
     }
 }
 
-fn slice_address(errs: &mut Errors, address: &str, family: &str, path: &Path, index: usize) {
-    let at = &path.index(index);
+fn slice_address(errors: &mut Errors, address: &str, family: &str, path: &Path, index: usize) {
+    let address_path = &path.index(index);
     match family {
         "IPv4" | "IPv6" => {
             let problems = names::ip(address);
             if !problems.is_empty() {
-                return invalid_all(errs, at, address, problems);
+                return invalid_all(errors, address_path, address, problems);
             }
             if address.contains(':') != (family == "IPv6") {
-                errs.push(FieldError::invalid(path, address, format!("must be an {family} address")));
+                errors.push(FieldError::invalid(path, address, format!("must be an {family} address")));
             }
-            non_special_ip(errs, address, at);
+            non_special_ip(errors, address, address_path);
         }
         "FQDN" => {
             let bare = address.strip_suffix('.').unwrap_or(address);
-            invalid_all(errs, at, address, names::dns1123_subdomain(bare));
+            invalid_all(errors, address_path, address, names::dns1123_subdomain(bare));
             if !bare.contains('.') {
                 let detail = "should be a domain with at least two segments separated by dots";
-                errs.push(FieldError::invalid(at, address, detail));
+                errors.push(FieldError::invalid(address_path, address, detail));
             }
         }
         _ => {}
     }
 }
 
-fn slice_ports(errs: &mut Errors, obj: &Value) {
-    let ports = list(obj, "ports");
+fn slice_ports(errors: &mut Errors, object: &Value) {
+    let ports = list(object, "ports");
     if ports.len() > SLICE_PORTS_MAX {
-        errs.push(FieldError::too_many("ports", ports.len(), SLICE_PORTS_MAX));
+        errors.push(FieldError::too_many("ports", ports.len(), SLICE_PORTS_MAX));
         return;
     }
 
     let mut seen = HashSet::new();
     for (i, port) in ports.iter().enumerate() {
-        let at = Path::new("ports").index(i);
+        let port_path = Path::new("ports").index(i);
         let name = text(port, "name");
         if !name.is_empty() {
-            invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
+            invalid_all(errors, &port_path.child("name"), name, names::dns1123_label(name));
         }
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errors.push(FieldError::duplicate(port_path.child("name"), name));
         }
 
-        required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
+        required_one_of(errors, port, "protocol", &port_path, &["SCTP", "TCP", "UDP"]);
         if let Some(number) = int(port, "port") {
-            invalid_all(errs, &at.child("port"), number, names::port_number(number));
+            invalid_all(errors, &port_path.child("port"), number, names::port_number(number));
         }
         if let Some(protocol) = some(port, "appProtocol").and_then(Value::as_str) {
-            invalid_all(errs, &at.child("appProtocol"), protocol, names::qualified_name(protocol));
+            invalid_all(errors, &port_path.child("appProtocol"), protocol, names::qualified_name(protocol));
         }
     }
 }

@@ -25,49 +25,53 @@ pub(crate) fn extra_source_error(kind: &str, path: &Path) -> FieldError {
 }
 
 /// A source that both pods and PersistentVolumes can have. `path` is that of the volume.
-pub(crate) fn plain_source(errs: &mut Errors, kind: &str, source: &Value, path: &Path, is_persistent: bool) {
-    let at = &path.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
+pub(crate) fn plain_source(errors: &mut Errors, kind: &str, source: &Value, path: &Path, is_persistent: bool) {
+    let source_path = &path.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
     for key in required_fields(kind) {
-        required(errs, source, key, at);
+        required(errors, source, key, source_path);
     }
     if matches!(kind, "rbd" | "cephfs") && list(source, "monitors").is_empty() {
-        errs.push(FieldError::required(at.child("monitors"), ""));
+        errors.push(FieldError::required(source_path.child("monitors"), ""));
     }
     if let ("cinder" | "storageos", Some(secret)) = (kind, some(source, "secretRef")) {
         for key in &["name", "namespace"][..1 + usize::from(is_persistent)] {
-            required(errs, secret, key, &at.child("secretRef"));
+            required(errors, secret, key, &source_path.child("secretRef"));
         }
     }
 
     match kind {
         "hostPath" if !text(source, "path").is_empty() => {
-            no_backsteps(errs, text(source, "path"), &at.child("path"));
-            one_of_if_set(errs, source, "type", at, &HOST_PATH_TYPES);
+            no_backsteps(errors, text(source, "path"), &source_path.child("path"));
+            one_of_if_set(errors, source, "type", source_path, &HOST_PATH_TYPES);
         }
         "nfs" if text(source, "path").starts_with(|first| first != '/') => {
-            errs.push(FieldError::invalid(at.child("path"), text(source, "path"), "must be an absolute path"));
+            errors.push(FieldError::invalid(
+                source_path.child("path"),
+                text(source, "path"),
+                "must be an absolute path",
+            ));
         }
-        "gitRepo" => local_descending_path(errs, text(source, "directory"), &at.child("directory")),
-        "gcePersistentDisk" | "awsElasticBlockStore" => in_range(errs, source, "partition", at, 0..=255),
-        "iscsi" => iscsi(errs, source, at, is_persistent),
-        "fc" => fibre_channel(errs, source, at),
-        "flocker" => flocker(errs, source, at),
-        "quobyte" => quobyte(errs, source, at),
-        "azureDisk" => azure_disk(errs, source, at),
-        "glusterfs" => formatted_if_set(errs, source, "endpointsNamespace", at, names::dns1123_label),
+        "gitRepo" => local_descending_path(errors, text(source, "directory"), &source_path.child("directory")),
+        "gcePersistentDisk" | "awsElasticBlockStore" => in_range(errors, source, "partition", source_path, 0..=255),
+        "iscsi" => iscsi(errors, source, source_path, is_persistent),
+        "fc" => fibre_channel(errors, source, source_path),
+        "flocker" => flocker(errors, source, source_path),
+        "quobyte" => quobyte(errors, source, source_path),
+        "azureDisk" => azure_disk(errors, source, source_path),
+        "glusterfs" => formatted_if_set(errors, source, "endpointsNamespace", source_path, names::dns1123_label),
         "azureFile" if some(source, "secretNamespace").is_some() => {
-            required(errs, source, "secretNamespace", at);
+            required(errors, source, "secretNamespace", source_path);
         }
         "storageos" => {
-            formatted_or_empty(errs, source, "volumeName", at, names::dns1123_label);
-            formatted_or_empty(errs, source, "volumeNamespace", at, names::dns1123_label);
+            formatted_or_empty(errors, source, "volumeName", source_path, names::dns1123_label);
+            formatted_or_empty(errors, source, "volumeNamespace", source_path, names::dns1123_label);
         }
         "flexVolume" => {
             for (key, _) in entries(source, "options") {
                 let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
                 if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
                     let detail = "kubernetes.io and k8s.io namespaces are reserved";
-                    errs.push(FieldError::invalid(at.child("options").key(key), key, detail));
+                    errors.push(FieldError::invalid(source_path.child("options").key(key), key, detail));
                 }
             }
         }
@@ -116,76 +120,77 @@ fn iscsi_name(name: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec!["must be valid format starting with iqn, eui, or naa".into()] }
 }
 
-fn iscsi(errs: &mut Errors, source: &Value, at: &Path, is_persistent: bool) {
-    formatted_or_empty(errs, source, "iqn", at, iscsi_name);
-    in_range(errs, source, "lun", at, 0..=255);
+fn iscsi(errors: &mut Errors, source: &Value, path: &Path, is_persistent: bool) {
+    formatted_or_empty(errors, source, "iqn", path, iscsi_name);
+    in_range(errors, source, "lun", path, 0..=255);
     match some(source, "secretRef") {
         None if flag(source, "chapAuthDiscovery") || flag(source, "chapAuthSession") => {
-            errs.push(FieldError::required(at.child("secretRef"), ""));
+            errors.push(FieldError::required(path.child("secretRef"), ""));
         }
         Some(secret) if is_persistent => {
-            required(errs, secret, "name", &at.child("secretRef"));
+            required(errors, secret, "name", &path.child("secretRef"));
         }
         _ => {}
     }
     if let Some(name) = some(source, "initiatorName").and_then(Value::as_str) {
-        invalid_all(errs, &at.child("initiatorname"), name, iscsi_name(name));
+        invalid_all(errors, &path.child("initiatorname"), name, iscsi_name(name));
     }
 }
 
-fn fibre_channel(errs: &mut Errors, source: &Value, at: &Path) {
+fn fibre_channel(errors: &mut Errors, source: &Value, path: &Path) {
     let has_targets = !list(source, "targetWWNs").is_empty();
     if has_targets != list(source, "wwids").is_empty() {
         let detail = "must specify either targetWWNs or wwids, but not both";
-        errs.push(FieldError::required(at.child("targetWWNs"), detail));
+        errors.push(FieldError::required(path.child("targetWWNs"), detail));
     }
     if has_targets && some(source, "lun").is_none() {
-        errs.push(FieldError::required(at.child("lun"), "lun is required if targetWWNs is specified"));
+        errors.push(FieldError::required(path.child("lun"), "lun is required if targetWWNs is specified"));
     } else if has_targets {
-        in_range(errs, source, "lun", at, 0..=255);
+        in_range(errors, source, "lun", path, 0..=255);
     }
 }
 
-fn flocker(errs: &mut Errors, source: &Value, at: &Path) {
+fn flocker(errors: &mut Errors, source: &Value, path: &Path) {
     let name = text(source, "datasetName");
     if name.is_empty() == text(source, "datasetUUID").is_empty() {
-        errs.push(FieldError::required(at, "exactly one of datasetName and datasetUUID is required"));
+        errors.push(FieldError::required(path, "exactly one of datasetName and datasetUUID is required"));
     }
     if name.contains('/') {
-        errs.push(FieldError::invalid(at.child("datasetName"), name, "must not contain '/'"));
+        errors.push(FieldError::invalid(path.child("datasetName"), name, "must not contain '/'"));
     }
 }
 
-fn quobyte(errs: &mut Errors, source: &Value, at: &Path) {
+fn quobyte(errors: &mut Errors, source: &Value, path: &Path) {
     let registry = text(source, "registry");
-    let has_port =
-        |pair: &str| pair.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
     if registry.is_empty() {
         return;
     }
+
+    let has_port =
+        |pair: &str| pair.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
     if text(source, "tenant").len() > 64 {
-        errs.push(FieldError::too_long(at.child("tenant"), 64));
+        errors.push(FieldError::too_long(path.child("tenant"), 64));
     } else if !registry.split(',').all(has_port) {
         let detail = "must be a host:port pair or multiple pairs separated by commas";
-        errs.push(FieldError::invalid(at.child("registry"), registry, detail));
+        errors.push(FieldError::invalid(path.child("registry"), registry, detail));
     }
 }
 
-fn azure_disk(errs: &mut Errors, source: &Value, at: &Path) {
-    one_of_if_set(errs, source, "cachingMode", at, &["None", "ReadOnly", "ReadWrite"]);
-    one_of_if_set(errs, source, "kind", at, &["Dedicated", "Managed", "Shared"]);
+fn azure_disk(errors: &mut Errors, source: &Value, path: &Path) {
+    one_of_if_set(errors, source, "cachingMode", path, &["None", "ReadOnly", "ReadWrite"]);
+    one_of_if_set(errors, source, "kind", path, &["Dedicated", "Managed", "Shared"]);
     let uri = text(source, "diskURI");
     let prefix = if text(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" };
     if !uri.is_empty() && !uri.starts_with(prefix) {
         let detail = format!("must start with {prefix} for this kind of disk");
-        errs.push(FieldError::invalid(at.child("diskURI"), uri, detail));
+        errors.push(FieldError::invalid(path.child("diskURI"), uri, detail));
     }
 }
 
 /// A CSI driver's name: a domain of at most 63 characters, in any case.
-pub(crate) fn driver_name(errs: &mut Errors, name: &str, path: &Path) {
+pub(crate) fn driver_name(errors: &mut Errors, name: &str, path: &Path) {
     if name.len() > 63 {
-        errs.push(FieldError::too_long(path, 63));
+        errors.push(FieldError::too_long(path, 63));
     }
-    invalid_all(errs, path, name, names::dns1123_subdomain(&name.to_lowercase()));
+    invalid_all(errors, path, name, names::dns1123_subdomain(&name.to_lowercase()));
 }

@@ -15,83 +15,84 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const NOT_POSITIVE: &str = "must be greater than zero";
 
-fn access_modes(errs: &mut Errors, spec: &Value, path: &Path) {
+fn access_modes(errors: &mut Errors, spec: &Value, path: &Path) {
     let modes = list(spec, "accessModes");
-    let at = path.child("accessModes");
+    let access_modes_path = path.child("accessModes");
     if modes.is_empty() {
-        errs.push(FieldError::required(&at, "at least 1 access mode is required"));
+        errors.push(FieldError::required(&access_modes_path, "at least 1 access mode is required"));
     }
+
     let named: Vec<&str> = modes.iter().filter_map(Value::as_str).collect();
     for mode in &named {
         if !ACCESS_MODES.contains(mode) {
-            errs.push(FieldError::not_supported(&at, *mode, &ACCESS_MODES));
+            errors.push(FieldError::not_supported(&access_modes_path, *mode, &ACCESS_MODES));
         }
     }
     if named.contains(&"ReadWriteOncePod") && named.iter().any(|mode| *mode != "ReadWriteOncePod") {
-        errs.push(FieldError::forbidden(&at, "may not use ReadWriteOncePod with other access modes"));
+        errors.push(FieldError::forbidden(&access_modes_path, "may not use ReadWriteOncePod with other access modes"));
     }
 }
 
-pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
-    access_modes(errs, spec, path);
+pub(crate) fn claim_spec(errors: &mut Errors, spec: &Value, path: &Path) {
+    access_modes(errors, spec, path);
     if let Some(selector) = some(spec, "selector") {
-        super::selectors::label_selector(errs, selector, &path.child("selector"));
+        super::selectors::label_selector(errors, selector, &path.child("selector"));
     }
 
-    let at = path.child("resources").key("storage");
+    let storage_path = path.child("resources").key("storage");
     match meta::at(spec, &["resources", "requests", "storage"]).and_then(Quantity::from_value) {
-        None => errs.push(FieldError::required(at, "")),
+        None => errors.push(FieldError::required(storage_path, "")),
         Some(size) if size.sign() != Ordering::Greater => {
-            errs.push(FieldError::invalid(at, size.to_string(), NOT_POSITIVE));
+            errors.push(FieldError::invalid(storage_path, size.to_string(), NOT_POSITIVE));
         }
         Some(_) => {}
     }
 
     if let Some(class) = some(spec, "storageClassName").and_then(Value::as_str).filter(|class| !class.is_empty()) {
-        invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
+        invalid_all(errors, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
-    one_of_if_set(errs, spec, "volumeMode", path, &["Block", "Filesystem"]);
-    formatted_or_empty(errs, spec, "volumeAttributesClassName", path, names::dns1123_subdomain);
-    data_sources(errs, spec, path);
+    one_of_if_set(errors, spec, "volumeMode", path, &["Block", "Filesystem"]);
+    formatted_or_empty(errors, spec, "volumeAttributesClassName", path, names::dns1123_subdomain);
+    data_sources(errors, spec, path);
 }
 
-fn data_sources(errs: &mut Errors, spec: &Value, path: &Path) {
+fn data_sources(errors: &mut Errors, spec: &Value, path: &Path) {
     if let (Some(source), Some(reference)) = (some(spec, "dataSource"), some(spec, "dataSourceRef")) {
         if !text(reference, "namespace").is_empty() {
             let detail = "dataSource may not be specified when dataSourceRef.namespace is specified";
-            errs.push(FieldError::invalid(path, source.clone(), detail));
+            errors.push(FieldError::invalid(path, source.clone(), detail));
         } else if ["apiGroup", "kind", "name"].iter().any(|key| some(source, key) != some(reference, key)) {
-            errs.push(FieldError::invalid(path, source.clone(), "dataSource must match dataSourceRef"));
+            errors.push(FieldError::invalid(path, source.clone(), "dataSource must match dataSourceRef"));
         }
     }
 
     for source in ["dataSource", "dataSourceRef"] {
         if let Some(found) = some(spec, source) {
-            let at = path.child(source);
-            required(errs, found, "name", &at);
-            required(errs, found, "kind", &at);
-            formatted_or_empty(errs, found, "apiGroup", &at, names::dns1123_subdomain);
-            formatted_or_empty(errs, found, "namespace", &at, names::dns1123_label);
+            let source_path = path.child(source);
+            required(errors, found, "name", &source_path);
+            required(errors, found, "kind", &source_path);
+            formatted_or_empty(errors, found, "apiGroup", &source_path, names::dns1123_subdomain);
+            formatted_or_empty(errors, found, "namespace", &source_path, names::dns1123_label);
             if text(found, "apiGroup").is_empty() && text(found, "kind") != "PersistentVolumeClaim" {
                 let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-                errs.push(FieldError::invalid(&at, text(found, "kind"), detail));
+                errors.push(FieldError::invalid(&source_path, text(found, "kind"), detail));
             }
         }
     }
 }
 
-pub(crate) fn claim(errs: &mut Errors, obj: &Value) {
-    claim_spec(errs, obj.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
+pub(crate) fn claim(errors: &mut Errors, object: &Value) {
+    claim_spec(errors, object.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
 }
 
 /// A PVC's volume and class can each be set once. A bound PVC may also change its size and attributes class.
-pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn claim_update(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
     let old_spec = field(old, "spec");
     let status = field(old, "status");
     if ["dataSource", "dataSourceRef"].iter().any(|key| some(field(old_spec, key), "apiGroup").is_some()) {
         // The group is immutable and may predate the rule for its format.
-        errs.retain(|error| !error.field.ends_with(".apiGroup"));
+        errors.retain(|error| !error.field.ends_with(".apiGroup"));
     }
 
     let is_bound = text(status, "phase") == "Bound";
@@ -118,28 +119,28 @@ pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
     if immutable_part(spec) != immutable_part(old_spec) {
         let detail =
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-        errs.push(FieldError::forbidden("spec", detail));
+        errors.push(FieldError::forbidden("spec", detail));
     }
 
     // A request may be lowered again to recover from a failed expansion.
     let size = |spec: &Value| quantity(field(field(spec, "resources"), "requests"), "storage").unwrap_or_default();
     if size(spec) < size(old_spec) && size(spec) <= quantity(field(status, "capacity"), "storage").unwrap_or_default() {
         let detail = "field can not be less than status.capacity";
-        errs.push(FieldError::forbidden("spec.resources.requests.storage", detail));
+        errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
     }
 
-    immutable(errs, spec, old_spec, "volumeMode", &Path::new(""));
+    immutable(errors, spec, old_spec, "volumeMode", &Path::new(""));
     let class = "volumeAttributesClassName";
     if some(spec, class) != some(old_spec, class)
         && text(spec, class).is_empty()
         && some(status, "currentVolumeAttributesClassName").is_some()
     {
         let detail = "may not be removed once status.currentVolumeAttributesClassName is set";
-        errs.push(FieldError::forbidden(format!("spec.{class}"), detail));
+        errors.push(FieldError::forbidden(format!("spec.{class}"), detail));
     }
 }
 
-pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
+pub(crate) fn claim_status(errors: &mut Errors, object: &Value) {
     const RESIZE_STATES: [&str; 5] = [
         "ControllerResizeInProgress",
         "ControllerResizeInfeasible",
@@ -148,29 +149,30 @@ pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
         "NodeResizePending",
     ];
 
-    let status = field(obj, "status");
+    let status = field(object, "status");
     let path = Path::new("status");
-    let is_valid_name = |errs: &mut Errors, key: &str, name: &str| {
+    let is_valid_name = |errors: &mut Errors, key: &str, name: &str| {
         let mut problems = names::qualified_name(name);
         if problems.is_empty() && name != "storage" && (!name.contains('/') || name.contains("kubernetes.io/")) {
             problems.push("must be storage or have a domain".into());
         }
         let is_valid = problems.is_empty();
-        invalid_all(errs, &path.child(key), name, problems);
+        invalid_all(errors, &path.child(key), name, problems);
         is_valid
     };
 
     for key in ["capacity", "allocatedResources"] {
         for (name, amount) in entries(status, key) {
             let is_negative = Quantity::from_value(amount).is_some_and(|amount| amount.sign() == Ordering::Less);
-            if (key == "capacity" || is_valid_name(errs, key, name)) && is_negative {
-                errs.push(FieldError::invalid(path.child(key).key(name), amount.clone(), NEGATIVE));
+            if (key == "capacity" || is_valid_name(errors, key, name)) && is_negative {
+                errors.push(FieldError::invalid(path.child(key).key(name), amount.clone(), NEGATIVE));
             }
         }
     }
     for (name, state) in entries(status, "allocatedResourceStatuses") {
-        if is_valid_name(errs, "allocatedResourceStatuses", name) && !RESIZE_STATES.iter().any(|known| state == known) {
-            errs.push(FieldError::not_supported(
+        if is_valid_name(errors, "allocatedResourceStatuses", name) && !RESIZE_STATES.iter().any(|known| state == known)
+        {
+            errors.push(FieldError::not_supported(
                 path.child("allocatedResourceStatuses"),
                 state.clone(),
                 &RESIZE_STATES,
@@ -179,38 +181,38 @@ pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
     }
 }
 
-pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
-    let spec = field(obj, "spec");
+pub(crate) fn volume(errors: &mut Errors, object: &Value) {
+    let spec = field(object, "spec");
     let path = Path::new("spec");
-    access_modes(errs, spec, &path);
+    access_modes(errors, spec, &path);
 
     let capacity = meta::map_at(spec, &["capacity"]).cloned().unwrap_or_default();
-    let at = path.child("capacity");
+    let capacity_path = path.child("capacity");
     if capacity.is_empty() {
-        errs.push(FieldError::required(&at, ""));
+        errors.push(FieldError::required(&capacity_path, ""));
     }
     if !capacity.contains_key("storage") || capacity.len() > 1 {
         let other = capacity.keys().find(|key| *key != "storage").cloned().unwrap_or_default();
-        errs.push(FieldError::not_supported(&at, other, &["storage"]));
+        errors.push(FieldError::not_supported(&capacity_path, other, &["storage"]));
     }
     for (name, amount) in &capacity {
         if Quantity::from_value(amount).is_some_and(|quantity| quantity.sign() != Ordering::Greater) {
-            errs.push(FieldError::invalid(at.key(name), amount.clone(), NOT_POSITIVE));
+            errors.push(FieldError::invalid(capacity_path.key(name), amount.clone(), NOT_POSITIVE));
         }
     }
 
-    one_of_if_set(errs, spec, "persistentVolumeReclaimPolicy", &path, &["Delete", "Recycle", "Retain"]);
-    volume_source(errs, spec, &path);
-    if some(spec, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(meta::name(obj), iscsi)) {
-        errs.push(FieldError::invalid("spec.iscsi.targetportal", meta::name(obj), sources::ISCSI_NAME_TOO_LONG));
+    one_of_if_set(errors, spec, "persistentVolumeReclaimPolicy", &path, &["Delete", "Recycle", "Retain"]);
+    volume_source(errors, spec, &path);
+    if some(spec, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(meta::name(object), iscsi)) {
+        errors.push(FieldError::invalid("spec.iscsi.targetportal", meta::name(object), sources::ISCSI_NAME_TOO_LONG));
     }
 
     if let Some(affinity) = some(spec, "nodeAffinity") {
         match some(affinity, "required") {
             Some(required) => {
-                super::selectors::node_selector(errs, required, &path.child("nodeAffinity").child("required"));
+                super::selectors::node_selector(errors, required, &path.child("nodeAffinity").child("required"));
             }
-            None => errs.push(FieldError::required(
+            None => errors.push(FieldError::required(
                 path.child("nodeAffinity").child("required"),
                 "must specify required node constraints",
             )),
@@ -219,36 +221,37 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
 
     if !text(spec, "storageClassName").is_empty() {
         let class = text(spec, "storageClassName");
-        invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
+        invalid_all(errors, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
-    one_of_if_set(errs, spec, "volumeMode", &path, &["Block", "Filesystem"]);
+    one_of_if_set(errors, spec, "volumeMode", &path, &["Block", "Filesystem"]);
     if some(spec, "volumeAttributesClassName").is_some() {
-        required_formatted(errs, spec, "volumeAttributesClassName", &path, names::dns1123_subdomain);
+        required_formatted(errors, spec, "volumeAttributesClassName", &path, names::dns1123_subdomain);
         if some(spec, "csi").is_none() {
             let detail = "has to be specified when using volumeAttributesClassName";
-            errs.push(FieldError::required(path.child("csi"), detail));
+            errors.push(FieldError::required(path.child("csi"), detail));
         }
     }
 }
 
 /// The spec of a volume that a VolumeAttachment carries in place of a PersistentVolume.
-pub(crate) fn inline_volume(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(crate) fn inline_volume(errors: &mut Errors, spec: &Value, path: &Path) {
     const CONTEXT: &str = "in the context of inline volumes";
     for key in
         ["claimRef", "capacity", "nodeAffinity", "storageClassName"].into_iter().filter(|key| some(spec, key).is_some())
     {
-        errs.push(FieldError::forbidden(path.child(key), format!("may not be specified {CONTEXT}")));
+        errors.push(FieldError::forbidden(path.child(key), format!("may not be specified {CONTEXT}")));
     }
     if some(spec, "csi").is_none() {
-        errs.push(FieldError::required(path.child("csi"), format!("has to be specified {CONTEXT}")));
+        errors.push(FieldError::required(path.child("csi"), format!("has to be specified {CONTEXT}")));
     }
-    access_modes(errs, spec, path);
+
+    access_modes(errors, spec, path);
     for (key, allowed) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
         if some(spec, key).is_some_and(|value| value != allowed) {
-            errs.push(FieldError::forbidden(path.child(key), format!("may only be {allowed} {CONTEXT}")));
+            errors.push(FieldError::forbidden(path.child(key), format!("may only be {allowed} {CONTEXT}")));
         }
     }
-    volume_source(errs, spec, path);
+    volume_source(errors, spec, path);
 }
 
 /// The sources in the order in which upstream validates them: of two, the later one is reported.
@@ -277,52 +280,52 @@ const SOURCES: [&str; 22] = [
     "csi",
 ];
 
-fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
+fn volume_source(errors: &mut Errors, spec: &Value, path: &Path) {
     let mut sources = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
     match sources.next() {
-        None => errs.push(FieldError::required(path, "must specify a volume type")),
+        None => errors.push(FieldError::required(path, "must specify a volume type")),
         Some(("local", source)) => {
-            if required(errs, source, "path", &path.child("local")) {
-                no_backsteps(errs, text(source, "path"), &path.child("local.path"));
+            if required(errors, source, "path", &path.child("local")) {
+                no_backsteps(errors, text(source, "path"), &path.child("local.path"));
             }
             if some(spec, "nodeAffinity").is_none() {
-                errs.push(FieldError::required(path.child("nodeAffinity"), "Local volume requires node affinity"));
+                errors.push(FieldError::required(path.child("nodeAffinity"), "Local volume requires node affinity"));
             }
         }
-        Some(("csi", source)) => csi(errs, source, &path.child("csi")),
-        Some((kind, source)) => sources::plain_source(errs, kind, source, path, true),
+        Some(("csi", source)) => csi(errors, source, &path.child("csi")),
+        Some((kind, source)) => sources::plain_source(errors, kind, source, path, true),
     }
     for (kind, source) in sources {
         match kind {
             // Upstream accepts it in addition to an earlier source.
-            "flexVolume" => sources::plain_source(errs, kind, source, path, true),
-            _ => errs.push(sources::extra_source_error(kind, path)),
+            "flexVolume" => sources::plain_source(errors, kind, source, path, true),
+            _ => errors.push(sources::extra_source_error(kind, path)),
         }
     }
 
     let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
     if path_is_root && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
-        errs.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
+        errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
     }
 }
 
-fn csi(errs: &mut Errors, source: &Value, at: &Path) {
-    if required(errs, source, "driver", at) {
-        sources::driver_name(errs, text(source, "driver"), &at.child("driver"));
+fn csi(errors: &mut Errors, source: &Value, path: &Path) {
+    if required(errors, source, "driver", path) {
+        sources::driver_name(errors, text(source, "driver"), &path.child("driver"));
     }
-    required(errs, source, "volumeHandle", at);
+    required(errors, source, "volumeHandle", path);
     for key in
         ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"]
     {
         if let Some(secret) = some(source, key) {
-            required_formatted(errs, secret, "name", &at.child(key), names::dns1123_subdomain);
-            required_formatted(errs, secret, "namespace", &at.child(key), names::dns1123_label);
+            required_formatted(errors, secret, "name", &path.child(key), names::dns1123_subdomain);
+            required_formatted(errors, secret, "namespace", &path.child(key), names::dns1123_label);
         }
     }
 }
 
-pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn volume_update(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
     let old_spec = field(old, "spec");
     let root = Path::new("");
@@ -339,83 +342,85 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
     };
     if !SOURCES.into_iter().all(is_same) {
         let detail = "spec.persistentvolumesource is immutable after creation";
-        errs.push(FieldError::forbidden("spec.persistentvolumesource", detail));
+        errors.push(FieldError::forbidden("spec.persistentvolumesource", detail));
     }
 
-    immutable(errs, spec, old_spec, "volumeMode", &root);
+    immutable(errors, spec, old_spec, "volumeMode", &root);
     if some(old_spec, "nodeAffinity").is_some() && !is_moved {
-        immutable(errs, spec, old_spec, "nodeAffinity", &root);
+        immutable(errors, spec, old_spec, "nodeAffinity", &root);
     }
     if some(old_spec, "volumeAttributesClassName").is_some() && some(spec, "volumeAttributesClassName").is_none() {
-        errs.push(FieldError::forbidden("spec.volumeAttributesClassName", "may not be removed"));
+        errors.push(FieldError::forbidden("spec.volumeAttributesClassName", "may not be removed"));
     }
 }
 
-pub(crate) fn storage_class(errs: &mut Errors, obj: &Value) {
+pub(crate) fn storage_class(errors: &mut Errors, object: &Value) {
     let root = Path::new("");
-    if required(errs, obj, "provisioner", &root) {
-        let name = text(obj, "provisioner");
-        invalid_all(errs, &root.child("provisioner"), name, names::qualified_name(&name.to_lowercase()));
+    if required(errors, object, "provisioner", &root) {
+        let name = text(object, "provisioner");
+        invalid_all(errors, &root.child("provisioner"), name, names::qualified_name(&name.to_lowercase()));
     }
-    if some(obj, "reclaimPolicy").is_some() {
-        one_of_if_set(errs, obj, "reclaimPolicy", &root, &["Delete", "Retain"]);
+
+    if some(object, "reclaimPolicy").is_some() {
+        one_of_if_set(errors, object, "reclaimPolicy", &root, &["Delete", "Retain"]);
     }
-    one_of_if_set(errs, obj, "volumeBindingMode", &root, &["Immediate", "WaitForFirstConsumer"]);
-    parameters(errs, obj);
+    one_of_if_set(errors, object, "volumeBindingMode", &root, &["Immediate", "WaitForFirstConsumer"]);
+    parameters(errors, object);
+
     // Upstream reports an empty term as a duplicate.
     let mut terms = BTreeSet::from([BTreeMap::new()]);
-    for (term, at) in indexed(obj, "allowedTopologies", &root) {
-        if !terms.insert(topology_term(errs, term, &at)) {
-            errs.push(FieldError::duplicate(at.child("matchLabelExpressions"), ""));
+    for (term, term_path) in indexed(object, "allowedTopologies", &root) {
+        if !terms.insert(topology_term(errors, term, &term_path)) {
+            errors.push(FieldError::duplicate(term_path.child("matchLabelExpressions"), ""));
         }
     }
 }
 
-pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn storage_class_update(errors: &mut Errors, new: &Value, old: &Value) {
     for (key, detail) in [
         ("parameters", "updates to parameters are forbidden."),
         ("provisioner", "updates to provisioner are forbidden."),
         ("reclaimPolicy", "updates to reclaimPolicy are forbidden."),
     ] {
         if some(new, key) != some(old, key) {
-            errs.push(FieldError::forbidden(key, detail));
+            errors.push(FieldError::forbidden(key, detail));
         }
     }
-    check::immutable(errs, new, old, "volumeBindingMode", &Path::new(""));
+    check::immutable(errors, new, old, "volumeBindingMode", &Path::new(""));
 }
 
 /// Validates a term of `allowedTopologies` and returns it in a form that can be compared.
-fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+fn topology_term<'a>(errors: &mut Errors, term: &'a Value, path: &Path) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
     let mut by_key = BTreeMap::new();
-    for (requirement, at) in indexed(term, "matchLabelExpressions", path) {
+    for (requirement, requirement_path) in indexed(term, "matchLabelExpressions", path) {
         let key = text(requirement, "key");
         let mut values = BTreeSet::new();
         if list(requirement, "values").is_empty() {
-            errs.push(FieldError::required(at.child("values"), ""));
+            errors.push(FieldError::required(requirement_path.child("values"), ""));
         }
         for (i, value) in strings(requirement, "values").enumerate() {
             if !values.insert(value) {
-                errs.push(FieldError::duplicate(at.child("values").index(i), value));
+                errors.push(FieldError::duplicate(requirement_path.child("values").index(i), value));
             }
         }
-        formatted(errs, requirement, "key", &at, names::qualified_name);
+        formatted(errors, requirement, "key", &requirement_path, names::qualified_name);
         if by_key.insert(key, values).is_some() {
-            errs.push(FieldError::duplicate(at.child("key"), key));
+            errors.push(FieldError::duplicate(requirement_path.child("key"), key));
         }
     }
     by_key
 }
 
 /// The `parameters` of a StorageClass or VolumeAttributesClass.
-pub(crate) fn parameters(errs: &mut Errors, obj: &Value) {
+pub(crate) fn parameters(errors: &mut Errors, object: &Value) {
     const COUNT_MAX: usize = 512;
     const BYTES_MAX: usize = 256 * 1024;
-    at_most(errs, obj, "parameters", &Path::new(""), COUNT_MAX);
-    let parameters = || entries(obj, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
+    at_most(errors, object, "parameters", &Path::new(""), COUNT_MAX);
+    let parameters = || entries(object, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
     if parameters().any(|(key, _)| key.is_empty()) {
-        errs.push(FieldError::invalid("parameters", "", "field can not be empty."));
+        errors.push(FieldError::invalid("parameters", "", "field can not be empty."));
     }
     if parameters().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
-        errs.push(FieldError::too_long("parameters", BYTES_MAX));
+        errors.push(FieldError::too_long("parameters", BYTES_MAX));
     }
 }

@@ -5,23 +5,23 @@ use crate::{defaults, kinds, strategy};
 use skiff_json::json;
 use skiff_types::meta;
 
-fn prepared(group: &str, plural: &str, mut obj: Value) -> (std::sync::Arc<Kind>, Value) {
+fn prepared(group: &str, plural: &str, mut object: Value) -> (std::sync::Arc<Kind>, Value) {
     let kind = kinds::by_resource(group, "v1", plural).expect(plural);
-    if meta::name(&obj).is_empty() {
-        meta::set(&mut obj, "name", "x");
+    if meta::name(&object).is_empty() {
+        meta::set(&mut object, "name", "x");
     }
     if kind.namespaced {
-        meta::set(&mut obj, "namespace", "default");
+        meta::set(&mut object, "namespace", "default");
     }
-    defaults::apply_defaults(&kind, &mut obj);
-    strategy::prepare_for_create(&kind, &mut obj);
-    (kind, obj)
+    defaults::apply_defaults(&kind, &mut object);
+    strategy::prepare_for_create(&kind, &mut object);
+    (kind, object)
 }
 
-fn check(group: &str, plural: &str, obj: Value, expect: &[&str]) {
-    let (kind, obj) = prepared(group, plural, obj);
-    let found: Vec<String> = create(&kind, &obj).iter().map(|e| e.to_string()).collect();
-    assert_eq!(found, expect, "{obj}");
+fn check(group: &str, plural: &str, object: Value, expect: &[&str]) {
+    let (kind, object) = prepared(group, plural, object);
+    let found: Vec<String> = create(&kind, &object).iter().map(|e| e.to_string()).collect();
+    assert_eq!(found, expect, "{object}");
 }
 
 fn pod(spec: Value) -> Value {
@@ -171,8 +171,8 @@ fn csr_usages_must_be_known() {
         json!({"metadata": {"name": "c"}, "spec": spec})
     };
     let errors = |more: Value| {
-        let (kind, obj) = prepared("certificates.k8s.io", "certificatesigningrequests", with(more));
-        create(&kind, &obj).iter().map(|e| e.to_string()).collect::<Vec<_>>().join("; ")
+        let (kind, object) = prepared("certificates.k8s.io", "certificatesigningrequests", with(more));
+        create(&kind, &object).iter().map(|e| e.to_string()).collect::<Vec<_>>().join("; ")
     };
     for (more, expect) in [
         (json!({}), ""),
@@ -220,15 +220,15 @@ fn previously_accepted_values_are_ratcheted() {
     }
 }
 
-fn fields(errs: &[FieldError]) -> Vec<&str> {
-    errs.iter().map(|error| error.field.as_str()).collect()
+fn fields(errors: &[FieldError]) -> Vec<&str> {
+    errors.iter().map(|error| error.field.as_str()).collect()
 }
 
 #[test]
 fn pod_host_names_and_search_paths() {
     let check = |spec: Value, expect: &[&str]| {
-        let (kind, obj) = prepared("", "pods", pod(spec));
-        assert_eq!(fields(&create(&kind, &obj)), expect, "{obj}");
+        let (kind, object) = prepared("", "pods", pod(spec));
+        assert_eq!(fields(&create(&kind, &object)), expect, "{object}");
     };
     check(json!({"hostnameOverride": "a.example.com"}), &[]);
     for name in ["a\nb", "", &"a.".repeat(33)[..65]] {

@@ -17,94 +17,104 @@ const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
 /// The webhooks of a configuration.
-pub(crate) fn all(errs: &mut Errors, object: &Value) {
+pub(crate) fn all(errors: &mut Errors, object: &Value) {
     let mut seen = HashSet::new();
     for (i, webhook) in list(object, "webhooks").iter().enumerate() {
-        let at = Path::new("webhooks").index(i);
-        check_webhook(errs, webhook, &at);
-        review_versions(errs, list(webhook, "admissionReviewVersions"), &at.child("admissionReviewVersions"));
+        let webhook_path = Path::new("webhooks").index(i);
+        check_webhook(errors, webhook, &webhook_path);
+        review_versions(
+            errors,
+            list(webhook, "admissionReviewVersions"),
+            &webhook_path.child("admissionReviewVersions"),
+        );
         let name = text(webhook, "name");
         if !name.is_empty() && !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errors.push(FieldError::duplicate(webhook_path.child("name"), name));
         }
     }
 }
 
-fn check_webhook(errs: &mut Errors, webhook: &Value, at: &Path) {
-    qualified_name(errs, text(webhook, "name"), &at.child("name"));
+fn check_webhook(errors: &mut Errors, webhook: &Value, path: &Path) {
+    qualified_name(errors, text(webhook, "name"), &path.child("name"));
     for (i, rule) in list(webhook, "rules").iter().enumerate() {
-        resource_rule(errs, rule, &at.child("rules").index(i));
+        resource_rule(errors, rule, &path.child("rules").index(i));
     }
 
-    one_of_if_set(errs, webhook, "failurePolicy", at, &["Fail", "Ignore"]);
-    one_of_if_set(errs, webhook, "matchPolicy", at, &["Equivalent", "Exact"]);
+    one_of_if_set(errors, webhook, "failurePolicy", path, &["Fail", "Ignore"]);
+    one_of_if_set(errors, webhook, "matchPolicy", path, &["Equivalent", "Exact"]);
     if some(webhook, "sideEffects").is_none() {
-        errs.push(FieldError::required(at.child("sideEffects"), "must specify one of None, NoneOnDryRun"));
+        errors.push(FieldError::required(path.child("sideEffects"), "must specify one of None, NoneOnDryRun"));
     } else {
-        required_one_of(errs, webhook, "sideEffects", at, &["None", "NoneOnDryRun"]);
+        required_one_of(errors, webhook, "sideEffects", path, &["None", "NoneOnDryRun"]);
     }
     let seconds = int(webhook, "timeoutSeconds").unwrap_or(10);
     if !(1..=30).contains(&seconds) {
         let detail = "the timeout value must be between 1 and 30 seconds";
-        errs.push(FieldError::invalid(at.child("timeoutSeconds"), seconds, detail));
+        errors.push(FieldError::invalid(path.child("timeoutSeconds"), seconds, detail));
     }
 
     for key in ["namespaceSelector", "objectSelector"] {
         if let Some(selector) = some(webhook, key) {
-            label_selector(errs, selector, &at.child(key));
+            label_selector(errors, selector, &path.child(key));
         }
     }
-    client(errs, webhook.get("clientConfig").unwrap_or(&Value::Null), &at.child("clientConfig"));
-    one_of_if_set(errs, webhook, "reinvocationPolicy", at, &["IfNeeded", "Never"]);
-    conditions(errs, list(webhook, "matchConditions"), &webhook_declarations(), &at.child("matchConditions"));
+    client(errors, webhook.get("clientConfig").unwrap_or(&Value::Null), &path.child("clientConfig"));
+    one_of_if_set(errors, webhook, "reinvocationPolicy", path, &["IfNeeded", "Never"]);
+    conditions(errors, list(webhook, "matchConditions"), &webhook_declarations(), &path.child("matchConditions"));
 }
 
 /// A webhook name must be a domain with at least three segments, which identifies its owner.
-fn qualified_name(errs: &mut Errors, name: &str, at: &Path) {
+fn qualified_name(errors: &mut Errors, name: &str, path: &Path) {
     let problems = names::dns1123_subdomain(name);
     if name.is_empty() {
-        errs.push(FieldError::required(at, ""));
+        errors.push(FieldError::required(path, ""));
     } else if !problems.is_empty() {
-        errs.push(FieldError::invalid(at, name, problems.join(",")));
+        errors.push(FieldError::invalid(path, name, problems.join(",")));
     } else if name.split('.').count() < 3 {
-        errs.push(FieldError::invalid(at, name, "should be a domain with at least three segments separated by dots"));
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "should be a domain with at least three segments separated by dots",
+        ));
     }
 }
 
 /// Validates the review versions that a webhook accepts.
-pub(crate) fn review_versions(errs: &mut Errors, versions: &[Value], at: &Path) {
+pub(crate) fn review_versions(errors: &mut Errors, versions: &[Value], path: &Path) {
     if versions.is_empty() {
-        errs.push(FieldError::required(at, format!("must specify one of {}", REVIEWS.join(", "))));
+        errors.push(FieldError::required(path, format!("must specify one of {}", REVIEWS.join(", "))));
         return;
     }
+
     let names: Vec<&str> = versions.iter().map(|version| version.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
     for (i, version) in names.iter().enumerate() {
         if !seen.insert(version) {
-            errs.push(FieldError::invalid(at.index(i), *version, "duplicate version"));
+            errors.push(FieldError::invalid(path.index(i), *version, "duplicate version"));
         } else {
-            invalid_all(errs, &at.index(i), *version, names::dns1035_label(version));
+            invalid_all(errors, &path.index(i), *version, names::dns1035_label(version));
         }
     }
+
     if !names.iter().any(|version| REVIEWS.contains(version)) {
         let detail = format!("must include at least one of {}", REVIEWS.join(", "));
-        errs.push(FieldError::invalid(at, versions.to_vec(), detail));
+        errors.push(FieldError::invalid(path, versions.to_vec(), detail));
     }
 }
 
 /// Validates a webhook's `clientConfig`.
-pub(crate) fn client(errs: &mut Errors, config: &Value, at: &Path) {
+pub(crate) fn client(errors: &mut Errors, config: &Value, path: &Path) {
     match (some(config, "url").and_then(Value::as_str), some(config, "service")) {
-        (Some(address), None) => url(errs, address, &at.child("url")),
-        (None, Some(found)) => service(errs, found, &at.child("service")),
-        _ => errs.push(FieldError::required(at, "exactly one of url or service is required")),
+        (Some(address), None) => url(errors, address, &path.child("url")),
+        (None, Some(found)) => service(errors, found, &path.child("service")),
+        _ => errors.push(FieldError::required(path, "exactly one of url or service is required")),
     }
 }
 
-fn url(errs: &mut Errors, url: &str, at: &Path) {
+fn url(errors: &mut Errors, url: &str, path: &Path) {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if !scheme.eq_ignore_ascii_case("https") {
-        errs.push(FieldError::invalid(at, scheme, format!("'https' is the only allowed URL scheme{URL_FORM}")));
+        errors.push(FieldError::invalid(path, scheme, format!("'https' is the only allowed URL scheme{URL_FORM}")));
     }
 
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
@@ -114,23 +124,23 @@ fn url(errs: &mut Errors, url: &str, at: &Path) {
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
 
     if host.is_empty() {
-        errs.push(FieldError::invalid(at, host, format!("host must be provided{URL_FORM}")));
+        errors.push(FieldError::invalid(path, host, format!("host must be provided{URL_FORM}")));
     }
     if authority.contains('@') {
-        errs.push(FieldError::invalid(at, user, "user information is not permitted in the URL"));
+        errors.push(FieldError::invalid(path, user, "user information is not permitted in the URL"));
     }
     if !fragment.is_empty() {
-        errs.push(FieldError::invalid(at, fragment, "fragments are not permitted in the URL"));
+        errors.push(FieldError::invalid(path, fragment, "fragments are not permitted in the URL"));
     }
     if !query.is_empty() {
-        errs.push(FieldError::invalid(at, query, "query parameters are not permitted in the URL"));
+        errors.push(FieldError::invalid(path, query, "query parameters are not permitted in the URL"));
     }
 }
 
-fn service(errs: &mut Errors, service: &Value, at: &Path) {
+fn service(errors: &mut Errors, service: &Value, service_path: &Path) {
     for key in ["name", "namespace"] {
         if text(service, key).is_empty() {
-            errs.push(FieldError::required(at.child(key), format!("service {key} is required")));
+            errors.push(FieldError::required(service_path.child(key), format!("service {key} is required")));
         }
     }
 
@@ -138,26 +148,28 @@ fn service(errs: &mut Errors, service: &Value, at: &Path) {
     let problems = names::port_number(port);
     if !problems.is_empty() {
         let detail = format!("port is not valid: {}", problems.join(", "));
-        errs.push(FieldError::invalid(at.child("port"), port, detail));
+        errors.push(FieldError::invalid(service_path.child("port"), port, detail));
     }
 
     let path = text(service, "path");
-    let at = at.child("path");
+    let url_path = service_path.child("path");
     if matches!(path, "" | "/") {
         return;
     }
     if !path.starts_with('/') {
-        errs.push(FieldError::invalid(&at, path, "must start with a '/'"));
+        errors.push(FieldError::invalid(&url_path, path, "must start with a '/'"));
     }
 
     let inner = path.get(1..).unwrap_or_default();
     for (i, segment) in inner.strip_suffix('/').unwrap_or(inner).split('/').enumerate() {
         if segment.is_empty() {
-            errs.push(FieldError::invalid(&at, path, format!("segment[{i}] may not be empty")));
+            errors.push(FieldError::invalid(&url_path, path, format!("segment[{i}] may not be empty")));
             continue;
         }
         let problems = names::dns1123_subdomain(segment);
-        errs.extend(problems.iter().map(|problem| FieldError::invalid(&at, path, format!("segment[{i}]: {problem}"))));
+        errors.extend(
+            problems.iter().map(|problem| FieldError::invalid(&url_path, path, format!("segment[{i}]: {problem}"))),
+        );
     }
 }
 
@@ -177,9 +189,9 @@ mod tests {
             Some(place) => *place = value.clone(),
             None => webhook[change.trim_start_matches('/')] = value.clone(),
         }
-        let mut errs = Errors::new();
-        all(&mut errs, &json!({"webhooks": [webhook]}));
-        let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
+        let mut errors = Errors::new();
+        all(&mut errors, &json!({"webhooks": [webhook]}));
+        let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
         assert!(fits, "{change} {value}: {found:?}");
     }
@@ -202,15 +214,19 @@ mod tests {
 
     #[test]
     fn rejects_redundant_rules() {
-        let at = "/rules/0/resources";
-        check(at, json!(["*"]), &[]);
-        check(at, json!(["*/*"]), &[]);
-        check(at, json!(["pods/*", "*/status"]), &[]);
-        check(at, json!([]), &["rules[0].resources: Required value"]);
-        check(at, json!(["*/*", "pods"]), &["if '*/*' is present, must not specify other resources"]);
-        check(at, json!(["*", "pods"]), &["if '*' is present, must not specify other resources without subresources"]);
-        check(at, json!(["pods/*", "pods/log"]), &["if 'pods/*' is present, must not specify pods/log"]);
-        check(at, json!(["*/status", "pods/status"]), &["if '*/status' is present, must not specify pods/status"]);
+        let path = "/rules/0/resources";
+        check(path, json!(["*"]), &[]);
+        check(path, json!(["*/*"]), &[]);
+        check(path, json!(["pods/*", "*/status"]), &[]);
+        check(path, json!([]), &["rules[0].resources: Required value"]);
+        check(path, json!(["*/*", "pods"]), &["if '*/*' is present, must not specify other resources"]);
+        check(
+            path,
+            json!(["*", "pods"]),
+            &["if '*' is present, must not specify other resources without subresources"],
+        );
+        check(path, json!(["pods/*", "pods/log"]), &["if 'pods/*' is present, must not specify pods/log"]);
+        check(path, json!(["*/status", "pods/status"]), &["if '*/status' is present, must not specify pods/status"]);
         check("/rules/0/operations", json!(["PATCH"]), &["operations[0]: Unsupported value: \"PATCH\""]);
         check("/rules/0/apiVersions", json!(["*", "v1"]), &["must not specify other API versions"]);
     }

@@ -21,226 +21,246 @@ struct TemplateRules {
     restart: &'static [&'static str],
 }
 
-fn selector_of(errs: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Option<LabelSelector> {
-    let at = path.child("selector");
+fn selector_of(errors: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Option<LabelSelector> {
+    let selector_path = path.child("selector");
     let Some(selector) = some(spec, "selector") else {
-        errs.push(FieldError::required(at, ""));
+        errors.push(FieldError::required(selector_path, ""));
         return Some(LabelSelector::nothing());
     };
 
-    let parsed = parsed_selector(errs, selector, &at);
+    let parsed = parsed_selector(errors, selector, &selector_path);
     let blank = |key: &str| {
         selector.get(key).is_none_or(|value| {
             value.as_object().is_none_or(Map::is_empty) && value.as_array().is_none_or(Vec::is_empty)
         })
     };
     if blank("matchLabels") && blank("matchExpressions") {
-        errs.push(FieldError::invalid(&at, selector.clone(), empty));
+        errors.push(FieldError::invalid(&selector_path, selector.clone(), empty));
     }
     if parsed.is_none() {
-        errs.push(FieldError::invalid(&at, selector.clone(), "invalid label selector"));
+        errors.push(FieldError::invalid(&selector_path, selector.clone(), "invalid label selector"));
     }
     parsed
 }
 
-fn template(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
-    let at = path.child("template");
+fn template(errors: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
+    let template_path = path.child("template");
     let null = Value::Null;
     let template = some(spec, "template").unwrap_or(&null);
     if !selector.is_everything() && !selector.matches(meta::labels(template)) {
         let labels = meta::at(template, &["metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
-        errs.push(FieldError::invalid(at.child("metadata").child("labels"), labels, MISMATCH));
+        errors.push(FieldError::invalid(template_path.child("metadata").child("labels"), labels, MISMATCH));
     }
-    pod::template(errs, template, &at);
+    pod::template(errors, template, &template_path);
 
     let pod_spec = template.get("spec").unwrap_or(&null);
     let policy = text(pod_spec, "restartPolicy");
     let is_known = matches!(policy, "Always" | "Never" | "OnFailure");
     if is_known && !rules.restart.contains(&policy) {
-        errs.push(FieldError::not_supported(at.child("spec").child("restartPolicy"), policy, rules.restart));
+        errors.push(FieldError::not_supported(
+            template_path.child("spec").child("restartPolicy"),
+            policy,
+            rules.restart,
+        ));
     }
     if some(pod_spec, "activeDeadlineSeconds").is_some() {
         let detail = format!("activeDeadlineSeconds in {} is not Supported", rules.kind);
-        errs.push(FieldError::forbidden(at.child("spec").child("activeDeadlineSeconds"), detail));
+        errors.push(FieldError::forbidden(template_path.child("spec").child("activeDeadlineSeconds"), detail));
     }
 }
 
-fn spec_of(obj: &Value) -> (&Value, Path) {
-    (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
+fn spec_of(object: &Value) -> (&Value, Path) {
+    (object.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
 }
 
-pub(crate) fn deployment(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    non_negative(errs, spec, "replicas", &path);
-    if let Some(selector) = selector_of(errs, spec, &path, "empty selector is invalid for deployment") {
-        template(errs, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
+pub(crate) fn deployment(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    non_negative(errors, spec, "replicas", &path);
+    if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
+        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
     }
 
-    strategy(errs, spec.get("strategy").unwrap_or(&Value::Null), &path.child("strategy"));
-    non_negative(errs, spec, "minReadySeconds", &path);
-    non_negative(errs, spec, "revisionHistoryLimit", &path);
-    non_negative(errs, spec, "progressDeadlineSeconds", &path);
+    strategy(errors, spec.get("strategy").unwrap_or(&Value::Null), &path.child("strategy"));
+    non_negative(errors, spec, "minReadySeconds", &path);
+    non_negative(errors, spec, "revisionHistoryLimit", &path);
+    non_negative(errors, spec, "progressDeadlineSeconds", &path);
     if let Some(deadline) = int(spec, "progressDeadlineSeconds")
         && deadline <= int(spec, "minReadySeconds").unwrap_or(0)
     {
         let detail = "must be greater than minReadySeconds";
-        errs.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, detail));
+        errors.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, detail));
     }
 }
 
-fn strategy(errs: &mut Errors, strategy: &Value, path: &Path) {
+fn strategy(errors: &mut Errors, strategy: &Value, path: &Path) {
     let rolling = some(strategy, "rollingUpdate");
     match text(strategy, "type") {
         "Recreate" => {
             if rolling.is_some() {
                 let detail = "may not be specified when strategy `type` is 'Recreate'";
-                errs.push(FieldError::forbidden(path.child("rollingUpdate"), detail));
+                errors.push(FieldError::forbidden(path.child("rollingUpdate"), detail));
             }
         }
         "RollingUpdate" => match rolling {
-            None => errs
+            None => errors
                 .push(FieldError::required(path.child("rollingUpdate"), "this should be defaulted and never be nil")),
             Some(update) => {
-                let at = path.child("rollingUpdate");
+                let rolling_path = path.child("rollingUpdate");
                 let unavailable = shown(update, "maxUnavailable");
                 let surge = shown(update, "maxSurge");
-                int_or_percent(errs, &unavailable, &at.child("maxUnavailable"));
-                int_or_percent(errs, &surge, &at.child("maxSurge"));
+                int_or_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
+                int_or_percent(errors, &surge, &rolling_path.child("maxSurge"));
                 if int_or_percent_value(&unavailable) == 0 && int_or_percent_value(&surge) == 0 {
                     let detail = "may not be 0 when `maxSurge` is 0";
-                    errs.push(FieldError::invalid(at.child("maxUnavailable"), unavailable.clone(), detail));
+                    errors.push(FieldError::invalid(rolling_path.child("maxUnavailable"), unavailable.clone(), detail));
                 }
-                not_more_than_100_percent(errs, &unavailable, &at.child("maxUnavailable"));
+                not_more_than_100_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
             }
         },
-        other => errs.push(FieldError::not_supported(path, other, &["Recreate", "RollingUpdate"])),
+        other => errors.push(FieldError::not_supported(path, other, &["Recreate", "RollingUpdate"])),
     }
 }
 
-pub(crate) fn replica_set(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    non_negative(errs, spec, "replicas", &path);
-    non_negative(errs, spec, "minReadySeconds", &path);
-    if let Some(selector) = selector_of(errs, spec, &path, "empty selector is invalid for deployment") {
-        template(errs, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
+pub(crate) fn replica_set(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    non_negative(errors, spec, "replicas", &path);
+    non_negative(errors, spec, "minReadySeconds", &path);
+    if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
+        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
     }
 }
 
-pub(crate) fn replication_controller(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    non_negative(errs, spec, "minReadySeconds", &path);
+pub(crate) fn replication_controller(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    non_negative(errors, spec, "minReadySeconds", &path);
+
     let selector = meta::map_at(spec, &["selector"]).filter(|selector| !selector.is_empty());
     if selector.is_none() {
-        errs.push(FieldError::required(path.child("selector"), ""));
+        errors.push(FieldError::required(path.child("selector"), ""));
     }
+
     if some(spec, "replicas").is_none() {
-        errs.push(FieldError::required(path.child("replicas"), ""));
+        errors.push(FieldError::required(path.child("replicas"), ""));
     }
-    non_negative(errs, spec, "replicas", &path);
+    non_negative(errors, spec, "replicas", &path);
     if some(spec, "template").is_none() {
-        errs.push(FieldError::required(path.child("template"), ""));
+        errors.push(FieldError::required(path.child("template"), ""));
         return;
     }
+
     let selector = selector.map(LabelSelector::from_map).unwrap_or_default();
-    template(errs, spec, &selector, &TemplateRules { kind: "ReplicationController", restart: &["Always"] }, &path);
+    template(errors, spec, &selector, &TemplateRules { kind: "ReplicationController", restart: &["Always"] }, &path);
 }
 
-pub(crate) fn daemon_set(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    let at = path.child("selector");
+pub(crate) fn daemon_set(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    let selector_path = path.child("selector");
     let selector = match some(spec, "selector") {
-        Some(selector) => parsed_selector(errs, selector, &at),
+        Some(selector) => parsed_selector(errors, selector, &selector_path),
         None => Some(LabelSelector::nothing()),
     };
     if selector.as_ref().is_some_and(LabelSelector::is_everything) {
-        errs.push(FieldError::invalid(&at, shown(spec, "selector"), "empty selector is invalid for daemonset"));
+        errors.push(FieldError::invalid(
+            &selector_path,
+            shown(spec, "selector"),
+            "empty selector is invalid for daemonset",
+        ));
     }
 
     let selector = selector.unwrap_or_else(LabelSelector::everything);
-    template(errs, spec, &selector, &TemplateRules { kind: "DaemonSet", restart: &["Always"] }, &path);
-    non_negative(errs, spec, "minReadySeconds", &path);
-    daemon_strategy(errs, spec, &path.child("updateStrategy"));
-    non_negative(errs, spec, "revisionHistoryLimit", &path);
+    template(errors, spec, &selector, &TemplateRules { kind: "DaemonSet", restart: &["Always"] }, &path);
+    non_negative(errors, spec, "minReadySeconds", &path);
+    daemon_strategy(errors, spec, &path.child("updateStrategy"));
+    non_negative(errors, spec, "revisionHistoryLimit", &path);
 }
 
-fn daemon_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
+fn daemon_strategy(errors: &mut Errors, spec: &Value, path: &Path) {
     let strategy = shown(spec, "updateStrategy");
     match text(&strategy, "type") {
         "OnDelete" => {}
         "RollingUpdate" => {
-            let at = path.child("rollingUpdate");
+            let rolling_path = path.child("rollingUpdate");
             let Some(update) = some(&strategy, "rollingUpdate") else {
-                errs.push(FieldError::required(at, ""));
+                errors.push(FieldError::required(rolling_path, ""));
                 return;
             };
 
             let unavailable = shown(update, "maxUnavailable");
             let surge = shown(update, "maxSurge");
-            int_or_percent(errs, &unavailable, &at.child("maxUnavailable"));
-            int_or_percent(errs, &surge, &at.child("maxSurge"));
-            not_more_than_100_percent(errs, &unavailable, &at.child("maxUnavailable"));
-            not_more_than_100_percent(errs, &surge, &at.child("maxSurge"));
+            int_or_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
+            int_or_percent(errors, &surge, &rolling_path.child("maxSurge"));
+            not_more_than_100_percent(errors, &unavailable, &rolling_path.child("maxUnavailable"));
+            not_more_than_100_percent(errors, &surge, &rolling_path.child("maxSurge"));
 
             match (int_or_percent_value(&unavailable) != 0, int_or_percent_value(&surge) != 0) {
                 (true, true) => {
                     let detail = "may not be set when maxUnavailable is non-zero";
-                    errs.push(FieldError::invalid(at.child("maxSurge"), surge.clone(), detail));
+                    errors.push(FieldError::invalid(rolling_path.child("maxSurge"), surge.clone(), detail));
                 }
                 (false, false) => {
-                    errs.push(FieldError::required(at.child("maxUnavailable"), "cannot be 0 when maxSurge is 0"));
+                    errors.push(FieldError::required(
+                        rolling_path.child("maxUnavailable"),
+                        "cannot be 0 when maxSurge is 0",
+                    ));
                 }
                 _ => {}
             }
         }
         _ => {
             let value = json!({"Type": text(&strategy, "type"), "RollingUpdate": shown(&strategy, "rollingUpdate")});
-            errs.push(FieldError::not_supported(path, value, &["RollingUpdate", "OnDelete"]));
+            errors.push(FieldError::not_supported(path, value, &["RollingUpdate", "OnDelete"]));
         }
     }
 }
 
-pub(crate) fn stateful_set(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
+pub(crate) fn stateful_set(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
     match text(spec, "podManagementPolicy") {
-        "" => errs.push(FieldError::required(path.child("podManagementPolicy"), "")),
+        "" => errors.push(FieldError::required(path.child("podManagementPolicy"), "")),
         "OrderedReady" | "Parallel" => {}
         other => {
             let detail = "must be 'OrderedReady' or 'Parallel'";
-            errs.push(FieldError::invalid(path.child("podManagementPolicy"), other, detail));
+            errors.push(FieldError::invalid(path.child("podManagementPolicy"), other, detail));
         }
     }
 
-    stateful_strategy(errs, spec, &path.child("updateStrategy"));
+    stateful_strategy(errors, spec, &path.child("updateStrategy"));
     if let Some(policy) = some(spec, "persistentVolumeClaimRetentionPolicy") {
-        let at = path.child("persistentVolumeClaimRetentionPolicy");
-        one_of(errs, policy, "whenDeleted", &at, &["Retain", "Delete"]);
-        one_of(errs, policy, "whenScaled", &at, &["Retain", "Delete"]);
+        let retention_path = path.child("persistentVolumeClaimRetentionPolicy");
+        one_of(errors, policy, "whenDeleted", &retention_path, &["Retain", "Delete"]);
+        one_of(errors, policy, "whenScaled", &retention_path, &["Retain", "Delete"]);
     }
 
-    non_negative(errs, spec, "replicas", &path);
-    non_negative(errs, spec, "minReadySeconds", &path);
+    non_negative(errors, spec, "replicas", &path);
+    non_negative(errors, spec, "minReadySeconds", &path);
     if let Some(ordinals) = some(spec, "ordinals") {
-        non_negative(errs, ordinals, "start", &path.child("ordinals"));
+        non_negative(errors, ordinals, "start", &path.child("ordinals"));
     }
     let service = text(spec, "serviceName");
     if !service.is_empty() {
-        invalid_all(errs, &path.child("serviceName"), service, names::dns1123_label(service));
+        invalid_all(errors, &path.child("serviceName"), service, names::dns1123_label(service));
     }
 
-    let selector = selector_of(errs, spec, &path, "empty selector is invalid for statefulset");
+    let selector = selector_of(errors, spec, &path, "empty selector is invalid for statefulset");
     for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
-        let at = path.child("volumeClaimTemplates").index(i);
-        storage::claim_spec(errs, claim.get("spec").unwrap_or(&Value::Null), &at.child("spec"));
+        let claim_path = path.child("volumeClaimTemplates").index(i);
+        storage::claim_spec(errors, claim.get("spec").unwrap_or(&Value::Null), &claim_path.child("spec"));
     }
     if let Some(selector) = selector {
         let rules = TemplateRules { kind: "StatefulSet", restart: &["Always"] };
-        template_with_claims(errs, spec, &selector, &rules, &path);
+        template_with_claims(errors, spec, &selector, &rules, &path);
     }
-    non_negative(errs, spec, "revisionHistoryLimit", &path);
+    non_negative(errors, spec, "revisionHistoryLimit", &path);
 }
 
 /// A StatefulSet's pods also have the volumes from its claim templates.
-fn template_with_claims(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
+fn template_with_claims(
+    errors: &mut Errors,
+    spec: &Value,
+    selector: &LabelSelector,
+    rules: &TemplateRules,
+    path: &Path,
+) {
     let claims: BTreeSet<&str> = list(spec, "volumeClaimTemplates").iter().map(meta::name).collect();
     let mut spec = json!({"template": field(spec, "template")});
     if let Some(pod) = spec.pointer_mut("/template/spec").and_then(Value::as_object_mut) {
@@ -254,18 +274,19 @@ fn template_with_claims(errs: &mut Errors, spec: &Value, selector: &LabelSelecto
             );
         }
     }
-    template(errs, &spec, selector, rules, path);
+
+    template(errors, &spec, selector, rules, path);
 }
 
-fn stateful_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
+fn stateful_strategy(errors: &mut Errors, spec: &Value, path: &Path) {
     let strategy = shown(spec, "updateStrategy");
     let rolling = some(&strategy, "rollingUpdate");
     match text(&strategy, "type") {
-        "" => errs.push(FieldError::required(path, "")),
+        "" => errors.push(FieldError::required(path, "")),
         "OnDelete" => {
             if rolling.is_some() {
                 let detail = "only allowed for updateStrategy 'RollingUpdate'";
-                errs.push(FieldError::invalid(
+                errors.push(FieldError::invalid(
                     path.child("rollingUpdate"),
                     rolling.cloned().unwrap_or(Value::Null),
                     detail,
@@ -274,33 +295,37 @@ fn stateful_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
         }
         "RollingUpdate" => {
             if let Some(update) = rolling {
-                let at = path.child("rollingUpdate");
-                non_negative(errs, update, "partition", &at);
+                let rolling_path = path.child("rollingUpdate");
+                non_negative(errors, update, "partition", &rolling_path);
                 if let Some(unavailable) = some(update, "maxUnavailable") {
-                    int_or_percent(errs, unavailable, &at.child("maxUnavailable"));
+                    int_or_percent(errors, unavailable, &rolling_path.child("maxUnavailable"));
                     if int_or_percent_value(unavailable) == 0 {
-                        errs.push(FieldError::invalid(at.child("maxUnavailable"), unavailable.clone(), "cannot be 0"));
+                        errors.push(FieldError::invalid(
+                            rolling_path.child("maxUnavailable"),
+                            unavailable.clone(),
+                            "cannot be 0",
+                        ));
                     }
-                    not_more_than_100_percent(errs, unavailable, &at.child("maxUnavailable"));
+                    not_more_than_100_percent(errors, unavailable, &rolling_path.child("maxUnavailable"));
                 }
             }
         }
         other => {
             let value = json!({"Type": other, "RollingUpdate": shown(&strategy, "rollingUpdate")});
-            errs.push(FieldError::invalid(path, value, "must be 'RollingUpdate' or 'OnDelete'"));
+            errors.push(FieldError::invalid(path, value, "must be 'RollingUpdate' or 'OnDelete'"));
         }
     }
 }
 
 /// A workload's selector is immutable.
-pub(crate) fn same_selector(errs: &mut Errors, new: &Value, old: &Value) {
-    let selector_of = |obj: &Value| meta::at(obj, &["spec", "selector"]).cloned().unwrap_or(Value::Null);
+pub(crate) fn same_selector(errors: &mut Errors, new: &Value, old: &Value) {
+    let selector_of = |object: &Value| meta::at(object, &["spec", "selector"]).cloned().unwrap_or(Value::Null);
     if selector_of(new) != selector_of(old) {
-        errs.push(FieldError::invalid("spec.selector", selector_of(new), IMMUTABLE));
+        errors.push(FieldError::invalid("spec.selector", selector_of(new), IMMUTABLE));
     }
 }
 
-pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn stateful_set_update(errors: &mut Errors, new: &Value, old: &Value) {
     const MAY_CHANGE: [&str; 8] = [
         "replicas",
         "ordinals",
@@ -312,8 +337,8 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
         "maxUnavailable",
     ];
 
-    let immutable_part = |obj: &Value| {
-        let mut spec = meta::map_at(obj, &["spec"]).cloned().unwrap_or_default();
+    let immutable_part = |object: &Value| {
+        let mut spec = meta::map_at(object, &["spec"]).cloned().unwrap_or_default();
         spec.retain(|key, _| !MAY_CHANGE.contains(&key.as_str()));
         for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten() {
             // Earlier releases stored both fields.
@@ -324,52 +349,59 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
 
     if immutable_part(new) != immutable_part(old) {
         // Other errors in immutable fields are irrelevant.
-        errs.retain(|error| !error.field.starts_with("spec.volumeClaimTemplates") && error.field != "spec.serviceName");
+        errors
+            .retain(|error| !error.field.starts_with("spec.volumeClaimTemplates") && error.field != "spec.serviceName");
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-        errs.push(FieldError::forbidden("spec", detail));
+        errors.push(FieldError::forbidden("spec", detail));
     }
 }
 
 /// A workload's status counts must be non-negative and consistent.
-pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
-    let status = field(obj, "status");
+pub(crate) fn status_counts(errors: &mut Errors, object: &Value, old: &Value) {
+    let status = field(object, "status");
     let path = Path::new("status");
-    for (key, _) in entries(obj, "status") {
-        non_negative(errs, status, key, &path);
+    for (key, _) in entries(object, "status") {
+        non_negative(errors, status, key, &path);
     }
 
     let count = |key: &str| int(status, key).unwrap_or(0);
-    let kind_counts: &[&str] = match meta::kind(obj) {
+    let kind_counts: &[&str] = match meta::kind(object) {
         "Deployment" => &["updatedReplicas"],
         "StatefulSet" => &["updatedReplicas", "currentReplicas"],
         _ => &["fullyLabeledReplicas"],
     };
     for &key in ["readyReplicas", "availableReplicas"].iter().chain(kind_counts) {
         if count(key) > count("replicas") {
-            errs.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
+            errors.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
         }
     }
     if count("availableReplicas") > count("readyReplicas") {
         let detail = "cannot be greater than readyReplicas";
-        errs.push(FieldError::invalid(path.child("availableReplicas"), count("availableReplicas"), detail));
+        errors.push(FieldError::invalid(path.child("availableReplicas"), count("availableReplicas"), detail));
     }
 
     if int(status, "collisionCount") < int(field(old, "status"), "collisionCount") {
-        errs.push(FieldError::invalid(path.child("collisionCount"), count("collisionCount"), "cannot be decremented"));
+        errors.push(FieldError::invalid(
+            path.child("collisionCount"),
+            count("collisionCount"),
+            "cannot be decremented",
+        ));
     }
 }
 
 /// A ControllerRevision is immutable except for its revision number.
-pub(crate) fn revision(errs: &mut Errors, obj: &Value) {
-    non_negative(errs, obj, "revision", &Path::new(""));
-    match some(obj, "data") {
-        None => errs.push(FieldError::required("data", "data is mandatory")),
-        Some(data) if !data.is_object() => errs.push(FieldError::required("data", "data must be a valid JSON object")),
+pub(crate) fn revision(errors: &mut Errors, object: &Value) {
+    non_negative(errors, object, "revision", &Path::new(""));
+    match some(object, "data") {
+        None => errors.push(FieldError::required("data", "data is mandatory")),
+        Some(data) if !data.is_object() => {
+            errors.push(FieldError::required("data", "data must be a valid JSON object"))
+        }
         Some(_) => {}
     }
 }
 
-pub(crate) fn scale(errs: &mut Errors, obj: &Value) {
-    let (spec, path) = spec_of(obj);
-    non_negative(errs, spec, "replicas", &path);
+pub(crate) fn scale(errors: &mut Errors, object: &Value) {
+    let (spec, path) = spec_of(object);
+    non_negative(errors, spec, "replicas", &path);
 }

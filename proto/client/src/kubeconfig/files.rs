@@ -53,11 +53,13 @@ impl ConfigFile {
             let found = skiff_types::invisible::find_false_space(text);
             found.map_or(about.clone(), |found| format!("{about}, line {}: {found}", found.line))
         })?;
+
         let value = value.unwrap_or_default();
         ensure!(value.is_object() || value.is_null(), "{about}: expected the keys clusters, users and contexts");
         for list in ["clusters", "users", "contexts"] {
             ensure!(value[list].is_array() || value[list].is_null(), "{about}: {list} is not a list");
         }
+
         Ok(ConfigFile { path: path.to_owned(), value })
     }
 
@@ -106,13 +108,16 @@ pub fn select(files: &[ConfigFile], context: Option<&str>) -> anyhow::Result<Sel
         Some(name) => find(files, "context", Some(name.to_owned()), "--context")?,
         None => find(files, "context", current(), "current-context")?,
     };
+
     let part = |section| {
         let field =
             if context.label.is_empty() { "current-context".into() } else { format!("{}.{section}", context.label) };
         find(files, section, context.text(section), &field)
     };
+
     let cluster = part("cluster")?;
     ensure!(!cluster.label.is_empty(), "in the kubeconfig {}: clusters is empty", paths(files));
+
     // A context without a user is anonymous.
     let is_anonymous = !context.label.is_empty() && context.text("user").is_none();
     let user = if is_anonymous { Entry::default() } else { part("user")? };
@@ -124,6 +129,7 @@ fn find(files: &[ConfigFile], section: &'static str, name: Option<String>, field
     let mut entries: Vec<_> = files.iter().flat_map(|file| file.entries(section)).collect();
     let names = entries.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
     let about = format!("in the kubeconfig {}: {field}", paths(files));
+
     match name {
         None if entries.len() > 1 => {
             bail!("{about} is not set; set it, or pass --context. The {section}s are: {names}")

@@ -36,10 +36,12 @@ fn url(text: &str, schemes: &[(&str, u16)]) -> anyhow::Result<Url> {
     let (scheme, rest) = text.trim().split_once("://").unwrap_or((schemes[0].0, text.trim()));
     let found = schemes.iter().find(|(known, _)| known.eq_ignore_ascii_case(scheme));
     let (scheme, port) = found.with_context(|| format!("the scheme {scheme}:// is not supported"))?;
+
     let uri: http::Uri = format!("{scheme}://{rest}").parse().context("not a URL")?;
     let authority = uri.authority().context("the URL has no host")?;
     let (login, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
     ensure!(authority.port().is_some() || address == authority.host(), "the port is not a number up to 65535");
+
     Ok(Url {
         scheme: (*scheme).to_owned(),
         login: Some(login.to_owned()).filter(|login| !login.is_empty()),

@@ -102,6 +102,7 @@ fn cluster_info(cluster: &Entry) -> anyhow::Result<Value> {
     if let Some(ca) = cluster.pem("certificate-authority")? {
         info["certificate-authority-data"] = base64::engine::general_purpose::STANDARD.encode(ca).into();
     }
+
     let mut extensions = cluster.value["extensions"].as_array().into_iter().flatten();
     if let Some(exec_extension) = extensions.find(|extension| extension["name"] == "client.authentication.k8s.io/exec")
     {

@@ -95,6 +95,7 @@ fn read_peer(namespace: &str, peer: &Value) -> Option<Peer> {
         let except = meta::list_at(block, &["except"]).iter().filter_map(Value::as_str).map(str::to_owned);
         return Some(Peer::Block { cidr: meta::str_at(block, &["cidr"]).to_owned(), except: except.collect() });
     }
+
     let namespaces = part("namespaceSelector").map(selector);
     let pods = part("podSelector").map(selector);
     if namespaces.is_none() && pods.is_none() {

@@ -72,6 +72,7 @@ impl Rule {
             Number::Named(name) => Some((port.protocol.as_str(), name.as_str())),
             _ => None,
         });
+
         let any_peer = [None];
         let mut sources = self.sources();
         for (protocol, name) in by_name {

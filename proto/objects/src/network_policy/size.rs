@@ -33,11 +33,13 @@ impl Size {
                 Peer::Block { except, .. } => blocks += 1 + except.len(),
             }
         }
+
         // A named ingress port resolves to a port number of the isolated pod.
         let ports = rule.ports.iter().flatten();
         let (named, numbered): (Vec<_>, Vec<_>) =
             ports.partition(|port| is_egress && matches!(port.number, Number::Named(_)));
         let protocols: BTreeSet<_> = numbered.iter().map(|port| &port.protocol).collect();
+
         let peer_sets = selectors + usize::from(blocks > 0);
         let port_sets = (protocols.len() + named.len()).max(1);
         Size {

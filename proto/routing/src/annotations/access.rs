@@ -90,9 +90,11 @@ impl BasicAuth {
             }
             parts => token(parts.map_or(text, |(_, name)| name)),
         };
+
         let is_map = reader.get("auth-secret-type", one_of(&["auth-file", "auth-map"])) == Some(1);
         let realm = reader.get("auth-realm", |text| Ok(text.replace(char::is_control, " "))).unwrap_or_default();
         let secret = reader.get("auth-secret", own_secret);
+
         if secret.is_none() {
             reader.deny(&format!("{NGINX}auth-type"), "set auth-secret to the Secret with the passwords");
         }
@@ -142,11 +144,13 @@ impl AuthUrl {
         let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let path = Template::parse(&format!("/{}", path.strip_prefix('/').unwrap_or(path)))?;
+
         let is_tls = scheme == "https";
         let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
             Some((host, port)) => (host, port.parse().map_err(|_| invalid())?),
             None => (authority, if is_tls { 443 } else { 80 }),
         };
+
         let is_own = matches!(Template::parse(host)?.0[..], [Piece::Host | Piece::HostAndPort]);
         let is_name =
             !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._[:]".contains(&byte));

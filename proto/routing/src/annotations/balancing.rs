@@ -93,6 +93,7 @@ impl Affinity {
         // A session always stays on its pod while that accepts connections.
         reader.get("affinity-mode", one_of(&["persistent"]));
         reader.get("session-cookie-change-on-failure", one_of(&["true"]));
+
         let [max_age, expires] =
             ["session-cookie-max-age", "session-cookie-expires"].map(|name| reader.get(name, number));
         let attributes = [
@@ -100,6 +101,7 @@ impl Affinity {
             reader.get("session-cookie-domain", attribute).map(|domain| format!("; Domain={domain}")),
             reader.get("session-cookie-samesite", one_of(SAME_SITE)).map(|at| format!("; SameSite={}", SAME_SITE[at])),
         ];
+
         Some(Affinity {
             cookie: reader.get("session-cookie-name", token).unwrap_or_else(|| "INGRESSCOOKIE".into()),
             path: reader.get("session-cookie-path", attribute),

@@ -91,9 +91,12 @@ impl Settings {
             other => behavior.rewrite = other.map(|(_, to)| to),
         }
 
-        let app_root = |text: &str| match text.starts_with('/') && text != "/" {
-            true => Template::parse(&format!("$scheme://${{http_host}}{text}")),
-            false => Err("the value must be a path below /".into()),
+        let app_root = |text: &str| {
+            if text.starts_with('/') && text != "/" {
+                Template::parse(&format!("$scheme://${{http_host}}{text}"))
+            } else {
+                Err("the value must be a path below /".into())
+            }
         };
 
         let mut settings = Settings {
@@ -220,6 +223,7 @@ fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOption
     let to_https = reader.get("ssl-redirect", boolean);
     // One timer covers a stalled upload and the wait for the response.
     let send_timeout = reader.get("proxy-send-timeout", seconds).unwrap_or_default().max(usual.answer_timeout);
+
     ProxyOptions {
         to_https: reader.key(&format!("{SKIFF}ssl-redirect"), boolean).or(to_https).unwrap_or(true),
         body_bytes_max: mib.or(old_mib).map(|mib| mib.saturating_mul(1 << 20)).or(bytes).unwrap_or(u64::MAX),

@@ -81,6 +81,7 @@ impl<'a> Reader<'a> {
         {
             self.denial = Some(Denial { scope: found.scope, message: found.to_string() });
         }
+
         for (key, _) in unread.into_iter().filter(|(key, value)| restrictions::scope(key, value).is_none()) {
             let is_of_gke = key.starts_with("networking.gke.io/") || key.starts_with("kubernetes.io/ingress.");
             if key.starts_with(SKIFF) {
@@ -89,6 +90,7 @@ impl<'a> Reader<'a> {
                 self.ignore(key, "Skiff does not implement it, or it depends on an annotation that is not set");
             }
         }
+
         (self.ignored, self.denial)
     }
 }

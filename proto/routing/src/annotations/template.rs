@@ -45,11 +45,11 @@ impl Template {
         let mut parts = text.split('$');
         let mut pieces = vec![Piece::Text(parts.next().unwrap_or_default().into())];
         for part in parts {
-            let end = match part.starts_with(|character: char| character.is_ascii_digit()) {
-                true => 1,
-                false => part
-                    .find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
-                    .unwrap_or(part.len()),
+            let end = if part.starts_with(|character: char| character.is_ascii_digit()) {
+                1
+            } else {
+                part.find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
+                    .unwrap_or(part.len())
             };
             let (name, rest) =
                 part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or(part.split_at(end));
@@ -63,9 +63,10 @@ impl Template {
 
     /// An absolute URL or path, for a `Location` header.
     pub fn location(text: &str) -> Parsed<Template> {
-        match is_url(text) || text.starts_with('/') {
-            true => Template::parse(text),
-            false => Err("the value must start with http://, https:// or /".into()),
+        if is_url(text) || text.starts_with('/') {
+            Template::parse(text)
+        } else {
+            Err("the value must start with http://, https:// or /".into())
         }
     }
 }

@@ -53,15 +53,15 @@ fn is_label(text: &str) -> bool {
 
 /// An RFC 1123 label: at most 63 of `a-z0-9-`.
 pub fn dns1123_label(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_LABEL_MAX {
-        errs.push(too_long(DNS1123_LABEL_MAX));
+        errors.push(too_long(DNS1123_LABEL_MAX));
     }
     if !is_label(value) {
         // A valid subdomain fails only because of its dots, so report just that.
-        errs.push(if is_subdomain(value) { "must not contain dots".into() } else { DNS1123_LABEL.into() });
+        errors.push(if is_subdomain(value) { "must not contain dots".into() } else { DNS1123_LABEL.into() });
     }
-    errs
+    errors
 }
 
 fn is_subdomain(value: &str) -> bool {
@@ -70,55 +70,56 @@ fn is_subdomain(value: &str) -> bool {
 
 /// An RFC 1123 subdomain: labels joined by dots, at most 253.
 pub fn dns1123_subdomain(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_SUBDOMAIN_MAX {
-        errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
+        errors.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
     if !is_subdomain(value) {
-        errs.push(DNS1123_SUBDOMAIN.into());
+        errors.push(DNS1123_SUBDOMAIN.into());
     }
-    errs
+    errors
 }
 
 /// As [`dns1123_subdomain`], and `_` at the start of a label or inside it.
 pub fn dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_SUBDOMAIN_MAX {
-        errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
+        errors.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
+
     let is_valid = !value.is_empty()
         && value.split('.').all(|label| {
             is_label(label.strip_prefix('_').unwrap_or(label))
                 || ends_ok(label, lower_alnum, |byte| byte == b'-' || byte == b'_')
         });
     if !is_valid {
-        errs.push(DNS1123_SUBDOMAIN_UNDERSCORE.into());
+        errors.push(DNS1123_SUBDOMAIN_UNDERSCORE.into());
     }
-    errs
+    errors
 }
 
 /// An RFC 1035 label: an RFC 1123 label that starts with a letter.
 pub fn dns1035_label(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_LABEL_MAX {
-        errs.push(too_long(DNS1123_LABEL_MAX));
+        errors.push(too_long(DNS1123_LABEL_MAX));
     }
     if !(is_label(value) && value.as_bytes()[0].is_ascii_lowercase()) {
-        errs.push(DNS1035_LABEL.into());
+        errors.push(DNS1035_LABEL.into());
     }
-    errs
+    errors
 }
 
 /// `*.` and a subdomain.
 pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_SUBDOMAIN_MAX {
-        errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
+        errors.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
     if !value.strip_prefix("*.").is_some_and(is_subdomain) {
-        errs.push(WILDCARD_SUBDOMAIN.into());
+        errors.push(WILDCARD_SUBDOMAIN.into());
     }
-    errs
+    errors
 }
 
 fn is_qualified_part(value: &str) -> bool {
@@ -127,48 +128,48 @@ fn is_qualified_part(value: &str) -> bool {
 
 /// `[prefix/]name`, the form of label and annotation keys.
 pub fn qualified_name(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     let parts: Vec<&str> = value.split('/').collect();
     let name = match parts.as_slice() {
         [name] => *name,
         [prefix, name] => {
             if prefix.is_empty() {
-                errs.push("prefix part must be non-empty".into());
+                errors.push("prefix part must be non-empty".into());
             } else {
-                errs.extend(dns1123_subdomain(prefix).into_iter().map(|problem| format!("prefix part {problem}")));
+                errors.extend(dns1123_subdomain(prefix).into_iter().map(|problem| format!("prefix part {problem}")));
             }
             *name
         }
         _ => {
-            errs.push(format!(
+            errors.push(format!(
                 "a qualified name {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
                 QUALIFIED_NAME
             ));
-            return errs;
+            return errors;
         }
     };
 
     if name.is_empty() {
-        errs.push("name part must be non-empty".into());
+        errors.push("name part must be non-empty".into());
     } else if name.len() > QUALIFIED_NAME_MAX {
-        errs.push(format!("name part {}", too_many_bytes(QUALIFIED_NAME_MAX)));
+        errors.push(format!("name part {}", too_many_bytes(QUALIFIED_NAME_MAX)));
     }
     if !is_qualified_part(name) {
-        errs.push(format!("name part {QUALIFIED_NAME}"));
+        errors.push(format!("name part {QUALIFIED_NAME}"));
     }
-    errs
+    errors
 }
 
 /// A label's value: empty, or at most 63 of `A-Za-z0-9-_.` with alphanumeric ends.
 pub fn label_value(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > LABEL_VALUE_MAX {
-        errs.push(too_many_bytes(LABEL_VALUE_MAX));
+        errors.push(too_many_bytes(LABEL_VALUE_MAX));
     }
     if !value.is_empty() && !is_qualified_part(value) {
-        errs.push(LABEL_VALUE.into());
+        errors.push(LABEL_VALUE.into());
     }
-    errs
+    errors
 }
 
 /// The name of an environment variable: printable ASCII without `=`.
@@ -179,21 +180,21 @@ pub fn env_var_name(value: &str) -> Vec<String> {
 
 /// A key of a ConfigMap or a Secret, which may become a file name.
 pub fn config_map_key(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > DNS1123_SUBDOMAIN_MAX {
-        errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
+        errors.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
     if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
     {
-        errs.push(CONFIG_MAP_KEY.into());
+        errors.push(CONFIG_MAP_KEY.into());
     }
     match value {
-        "." => errs.push("must not be '.'".into()),
-        ".." => errs.push("must not be '..'".into()),
-        _ if value.starts_with("..") => errs.push("must not start with '..'".into()),
+        "." => errors.push("must not be '.'".into()),
+        ".." => errors.push("must not be '..'".into()),
+        _ if value.starts_with("..") => errors.push("must not start with '..'".into()),
         _ => {}
     }
-    errs
+    errors
 }
 
 pub fn c_identifier(value: &str) -> Vec<String> {
@@ -204,23 +205,23 @@ pub fn c_identifier(value: &str) -> Vec<String> {
 
 /// A port's name (RFC 6335 with Kubernetes' limits): at most 15 of `a-z0-9-`, at least one letter.
 pub fn port_name(value: &str) -> Vec<String> {
-    let mut errs = Vec::new();
+    let mut errors = Vec::new();
     if value.len() > 15 {
-        errs.push("must be no more than 15 characters".to_string());
+        errors.push("must be no more than 15 characters".to_string());
     }
     if !value.bytes().all(|byte| lower_alnum(byte) || byte == b'-') {
-        errs.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
+        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
     }
     if !value.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        errs.push("must contain at least one letter (a-z)".into());
+        errors.push("must contain at least one letter (a-z)".into());
     }
     if value.contains("--") {
-        errs.push("must not contain consecutive hyphens".into());
+        errors.push("must not contain consecutive hyphens".into());
     }
     if value.starts_with('-') || value.ends_with('-') {
-        errs.push("must not begin or end with a hyphen".into());
+        errors.push("must not begin or end with a hyphen".into());
     }
-    errs
+    errors
 }
 
 /// A port's number.
@@ -268,12 +269,12 @@ pub fn domain_prefixed_path(value: &str) -> Vec<String> {
     else {
         return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
     };
-    let mut errs = dns1123_subdomain(domain);
+    let mut errors = dns1123_subdomain(domain);
     let is_path_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"/:@%_.~!$&'()*+,;=-".contains(&byte);
     if !path.bytes().all(is_path_byte) {
-        errs.push("Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')".into());
+        errors.push("Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')".into());
     }
-    errs
+    errors
 }
 
 /// An IPv4 or IPv6 address in canonical form.

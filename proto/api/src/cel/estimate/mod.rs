@@ -229,9 +229,11 @@ impl<'e, 's> Estimator<'e, 's> {
                 (value.cost.saturating_add(LIST_UNITS), value)
             }
         };
+
         self.names.push((&over.accu_var, named));
         let result = self.estimate(&over.result);
         self.names.truncate(depth);
+
         Estimate { cost: cost.saturating_add(result.cost), place: SchemaLocation::Computed, ..result }
     }
 

@@ -63,6 +63,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         )*};
     }
     forms!(0 1 2 3 4 5 6 7 8 9 10 11 12);
+
     env.add_overload("format.named", "format.named", vec![STRING_TYPE], named)?;
     let format = <Format as Val>::cel_type().to_owned();
     env.add_member_overload("validate", "format.validate(string)", format, vec![STRING_TYPE], validate)

@@ -26,6 +26,7 @@ fn object<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execution
     if !is_known {
         return Err(ExecutionError::undeclared_reference(&name));
     }
+
     let mut object = CelStruct::new(name);
     let fields: &CelMap<'v> = fields.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
     for (key, value) in fields.inner() {

@@ -27,8 +27,8 @@ struct Walk {
 
 type Location<'t> = Option<&'t Trail<'t>>;
 
-fn path(at: Location<'_>) -> String {
-    at.map(ToString::to_string).unwrap_or_default()
+fn path(location: Location<'_>) -> String {
+    location.map(ToString::to_string).unwrap_or_default()
 }
 
 /// A composition error, which has no field path.
@@ -41,166 +41,171 @@ impl Constraints {
     /// schema does not block unrelated updates.
     ///
     /// Source: Kubernetes documentation, "CustomResourceDefinition validation ratcheting".
-    pub fn check(&self, object: &Value, old: Option<&Value>, errs: &mut Vec<FieldError>) {
+    pub fn check(&self, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         let mut walk = Walk { found: Violations::default(), steps: 0 };
         walk.value(self, object, old, None);
         let Walk { found, steps } = walk;
-        errs.extend(found.schema.into_iter().chain(found.embedded).chain(found.lists));
-        self.check_rules(object, old, errs);
+        errors.extend(found.schema.into_iter().chain(found.embedded).chain(found.lists));
+        self.check_rules(object, old, errors);
         if steps >= STEPS_MAX {
             let detail =
                 "the schema requires too many checks for an object of this size; simplify its anyOf, oneOf and allOf";
-            errs.push(FieldError::internal("<nil>", detail));
+            errors.push(FieldError::internal("<nil>", detail));
         }
     }
 }
 
 impl Walk {
-    fn value(&mut self, want: &Constraints, value: &Value, old: Option<&Value>, at: Location<'_>) {
+    fn value(&mut self, constraints: &Constraints, value: &Value, old: Option<&Value>, location: Location<'_>) {
         self.steps += 1;
         if self.found.schema.len() > ERRORS_MAX {
             return;
         }
-        if self.steps >= STEPS_MAX || value.is_null() && want.nullable || old == Some(value) {
+        if self.steps >= STEPS_MAX || value.is_null() && constraints.nullable || old == Some(value) {
             return;
         }
 
-        self.kind(want, value, at);
-        if let Some(composed) = &want.composed {
-            self.composed(composed, value, at);
+        self.kind(constraints, value, location);
+        if let Some(composed) = &constraints.composed {
+            self.composed(composed, value, location);
         }
         match value {
-            Value::String(text) => self.text(want, text, at),
+            Value::String(text) => self.text(constraints, text, location),
             Value::Number(number) => {
-                if let Some(numbers) = &want.numbers {
-                    numbers.check(number, &path(at), &mut self.found.schema);
+                if let Some(numbers) = &constraints.numbers {
+                    numbers.check(number, &path(location), &mut self.found.schema);
                 }
             }
-            Value::Array(items) => self.items(want, items, old, at),
+            Value::Array(items) => self.items(constraints, items, old, location),
             _ => {}
         }
 
-        if !want.enumeration.is_empty() && !want.enumeration.contains(value) {
-            let shown: Vec<String> = want.enumeration.iter().map(plain_text).collect();
+        if !constraints.enumeration.is_empty() && !constraints.enumeration.contains(value) {
+            let shown: Vec<String> = constraints.enumeration.iter().map(plain_text).collect();
             let supported: Vec<&str> = shown.iter().map(String::as_str).collect();
-            self.found.schema.push(FieldError::not_supported(path(at), value.clone(), &supported));
+            self.found.schema.push(FieldError::not_supported(path(location), value.clone(), &supported));
         }
         if let Value::Object(members) = value {
-            self.members(want, members, old, at);
+            self.members(constraints, members, old, location);
         }
     }
 
-    fn kind(&mut self, want: &Constraints, value: &Value, at: Location<'_>) {
-        let (fits, wanted) = match want.kind {
-            _ if want.int_or_string => (matches!(type_of(value), "integer" | "string"), "integer,string"),
+    fn kind(&mut self, constraints: &Constraints, value: &Value, location: Location<'_>) {
+        let (fits, wanted) = match constraints.kind {
+            _ if constraints.int_or_string => (matches!(type_of(value), "integer" | "string"), "integer,string"),
             None => return,
             Some(Type::Number) => (value.is_number(), "number"),
             Some(kind) => (type_of(value) == kind.name(), kind.name()),
         };
         if !fits {
-            let path = path(at);
+            let path = path(location);
             let actual_type = type_of(value);
             let detail = format!("{path} in body must be of type {wanted}: \"{actual_type}\"");
             self.found.schema.push(FieldError::type_invalid(path, actual_type, detail));
         }
     }
 
-    fn text(&mut self, want: &Constraints, text: &str, at: Location<'_>) {
-        let errs = &mut self.found.schema;
+    fn text(&mut self, constraints: &Constraints, text: &str, location: Location<'_>) {
+        let errors = &mut self.found.schema;
         let length = || text.chars().count();
 
-        if let Some(max) = want.size.max
+        if let Some(max) = constraints.size.max
             && text.len() > max
             && length() > max
         {
-            errs.push(FieldError::too_long(path(at), max));
+            errors.push(FieldError::too_long(path(location), max));
         }
-        if let Some(min) = want.size.min
+        if let Some(min) = constraints.size.min
             && length() < min
         {
-            let path = path(at);
-            errs.push(FieldError::invalid(&*path, text, format!("{path} in body should be at least {min} chars long")));
+            let path = path(location);
+            errors.push(FieldError::invalid(
+                &*path,
+                text,
+                format!("{path} in body should be at least {min} chars long"),
+            ));
         }
-        if let Some(pattern) = want.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
-            let path = path(at);
-            errs.push(FieldError::invalid(&*path, text, format!("{path} in body should match '{}'", pattern.text)));
+        if let Some(pattern) = constraints.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
+            let path = path(location);
+            errors.push(FieldError::invalid(&*path, text, format!("{path} in body should match '{}'", pattern.text)));
         }
-        if let Some(format) = want.format.filter(|format| !format.is_valid(text)) {
-            let path = path(at);
+        if let Some(format) = constraints.format.filter(|format| !format.is_valid(text)) {
+            let path = path(location);
             let detail = format!("{path} in body must be of type {}: {}", format.name(), Value::from(text));
-            errs.push(FieldError::type_invalid(path, text, detail));
+            errors.push(FieldError::type_invalid(path, text, detail));
         }
     }
 
-    fn items(&mut self, want: &Constraints, items: &[Value], old: Option<&Value>, at: Location<'_>) {
-        if let Some(inner) = &want.items {
+    fn items(&mut self, constraints: &Constraints, items: &[Value], old: Option<&Value>, location: Location<'_>) {
+        if let Some(inner) = &constraints.items {
             for (index, item) in items.iter().enumerate() {
-                let before = old.and_then(|old| want.uniqueness.same(item, old));
-                self.value(inner, item, before, Some(&Trail { parent: at, step: Step::Index(index) }));
+                let before = old.and_then(|old| constraints.uniqueness.same(item, old));
+                self.value(inner, item, before, Some(&Trail { parent: location, step: Step::Index(index) }));
             }
         }
-        self.size(want, items.len(), "items", at);
+        self.size(constraints, items.len(), "items", location);
+
         let mut seen = HashSet::new();
         let mut reported = HashSet::new();
         for (index, item) in items.iter().enumerate() {
-            let Some(identity) = want.uniqueness.identity(item) else { return };
+            let Some(identity) = constraints.uniqueness.identity(item) else { return };
             if !seen.insert(identity.to_string()) && reported.insert(identity.to_string()) {
-                let here = Trail { parent: at, step: Step::Index(index) };
+                let here = Trail { parent: location, step: Step::Index(index) };
                 self.found.lists.push(FieldError::duplicate(here.to_string(), identity));
             }
         }
     }
 
-    fn members(&mut self, want: &Constraints, members: &Map, old: Option<&Value>, at: Location<'_>) {
+    fn members(&mut self, constraints: &Constraints, members: &Map, old: Option<&Value>, location: Location<'_>) {
         let before = |key: &str| old.and_then(|old| old.get(key));
-        self.size(want, members.len(), "properties", at);
+        self.size(constraints, members.len(), "properties", location);
 
-        if let Some(inner) = &want.additional {
-            for (key, member) in members.iter().filter(|(key, _)| want.property(key).is_none()) {
-                self.value(inner, member, before(key), Some(&Trail { parent: at, step: Step::Key(key) }));
+        if let Some(inner) = &constraints.additional {
+            for (key, member) in members.iter().filter(|(key, _)| constraints.property(key).is_none()) {
+                self.value(inner, member, before(key), Some(&Trail { parent: location, step: Step::Key(key) }));
             }
         }
-        for (key, inner) in &want.properties {
+        for (key, inner) in &constraints.properties {
             if let Some(member) = members.get(&**key) {
-                self.value(inner, member, before(key), Some(&Trail { parent: at, step: Step::Key(key) }));
+                self.value(inner, member, before(key), Some(&Trail { parent: location, step: Step::Key(key) }));
             }
         }
 
         let missing = |key: &str| {
-            let here = Trail { parent: at, step: Step::Key(key) };
+            let here = Trail { parent: location, step: Step::Key(key) };
             FieldError::required(here.to_string(), "")
         };
-        let absent = want.required.iter().filter(|key| !members.contains_key(&***key));
+        let absent = constraints.required.iter().filter(|key| !members.contains_key(&***key));
         self.found.schema.extend(absent.map(|key| missing(key)));
-        if want.embedded {
+        if constraints.embedded {
             let is_set = |key: &str| members.get(key).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
             self.found.embedded.extend(["apiVersion", "kind"].into_iter().filter(|key| !is_set(key)).map(missing));
         }
     }
 
-    fn size(&mut self, want: &Constraints, size: usize, unit: &str, at: Location<'_>) {
-        if let Some(max) = want.size.max.filter(|max| size > *max) {
-            self.found.schema.push(FieldError::too_many(path(at), size, max));
+    fn size(&mut self, constraints: &Constraints, size: usize, unit: &str, location: Location<'_>) {
+        if let Some(max) = constraints.size.max.filter(|max| size > *max) {
+            self.found.schema.push(FieldError::too_many(path(location), size, max));
         }
-        if let Some(min) = want.size.min.filter(|min| size < *min) {
-            let path = path(at);
+        if let Some(min) = constraints.size.min.filter(|min| size < *min) {
+            let path = path(location);
             let detail = format!("{path} in body should have at least {min} {unit}");
             self.found.schema.push(FieldError::invalid(path, size, detail));
         }
     }
 
-    fn composed(&mut self, want: &Composed, value: &Value, at: Location<'_>) {
-        let name = path(at);
-        if !want.any_of.is_empty() {
-            let (valid_count, nearest) = self.alternatives(&want.any_of, value, at, true);
+    fn composed(&mut self, constraints: &Composed, value: &Value, location: Location<'_>) {
+        let name = path(location);
+        if !constraints.any_of.is_empty() {
+            let (valid_count, nearest) = self.alternatives(&constraints.any_of, value, location, true);
             if valid_count == 0 {
                 self.found.schema.push(composition(format!("\"{name}\" must validate at least one schema (anyOf)")));
                 self.found.schema.extend(nearest);
             }
         }
 
-        if !want.one_of.is_empty() {
-            let (valid_count, nearest) = self.alternatives(&want.one_of, value, at, false);
+        if !constraints.one_of.is_empty() {
+            let (valid_count, nearest) = self.alternatives(&constraints.one_of, value, location, false);
             if valid_count != 1 {
                 let found =
                     if valid_count == 0 { "none valid".into() } else { format!("{valid_count} valid alternatives") };
@@ -210,52 +215,52 @@ impl Walk {
             }
         }
 
-        let failed: Vec<_> = want
+        let failed: Vec<_> = constraints
             .all_of
             .iter()
-            .map(|schema| self.check_isolated(schema, value, at))
+            .map(|schema| self.check_isolated(schema, value, location))
             .filter(|errors| !errors.is_empty())
             .collect();
         if !failed.is_empty() {
-            let suffix = if failed.len() == want.all_of.len() { ". None validated" } else { "" };
+            let suffix = if failed.len() == constraints.all_of.len() { ". None validated" } else { "" };
             self.found.schema.extend(failed.into_iter().flatten());
             self.found.schema.push(composition(format!("\"{name}\" must validate all the schemas (allOf){suffix}")));
         }
 
-        if want.not.as_ref().is_some_and(|not| self.check_isolated(not, value, at).is_empty()) {
+        if constraints.not.as_ref().is_some_and(|not| self.check_isolated(not, value, location).is_empty()) {
             self.found.schema.push(composition(format!("\"{name}\" must not validate the schema (not)")));
         }
     }
 
-    /// Returns the number of matching schemas and the errors of the closest one. With `first`, stops at the first
-    /// match.
+    /// Returns the number of matching schemas and the errors of the closest one. With `stop_at_first`, stops at the
+    /// first match.
     fn alternatives(
         &mut self,
         schemas: &[Constraints],
         value: &Value,
-        at: Location<'_>,
+        location: Location<'_>,
         stop_at_first: bool,
     ) -> (usize, Vec<FieldError>) {
         let mut valid_count = 0;
         let mut nearest = None::<Vec<FieldError>>;
         for schema in schemas {
-            let errs = self.check_isolated(schema, value, at);
-            if errs.is_empty() {
+            let errors = self.check_isolated(schema, value, location);
+            if errors.is_empty() {
                 valid_count += 1;
                 if stop_at_first {
                     break;
                 }
-            } else if nearest.as_ref().is_none_or(|nearest| errs.len() < nearest.len()) {
-                nearest = Some(errs);
+            } else if nearest.as_ref().is_none_or(|nearest| errors.len() < nearest.len()) {
+                nearest = Some(errors);
             }
         }
         (valid_count, nearest.unwrap_or_default())
     }
 
     /// Validates against a subschema and returns its errors without recording them.
-    fn check_isolated(&mut self, want: &Constraints, value: &Value, at: Location<'_>) -> Vec<FieldError> {
+    fn check_isolated(&mut self, constraints: &Constraints, value: &Value, location: Location<'_>) -> Vec<FieldError> {
         let before = std::mem::take(&mut self.found);
-        self.value(want, value, None, at);
+        self.value(constraints, value, None, location);
         std::mem::replace(&mut self.found, before).schema
     }
 }

@@ -179,6 +179,7 @@ impl Size {
         let length = size_between("minLength", "maxLength");
         let items = size_between("minItems", "maxItems");
         let properties = size_between("minProperties", "maxProperties");
+
         match kind {
             Some(Type::String) => length,
             Some(Type::Array) => items,

@@ -27,38 +27,43 @@ impl Numbers {
             maximum: bound("maximum", "exclusiveMaximum"),
             multiple_of: number("multipleOf"),
         };
+
         let bounds = numbers.minimum.is_some() || numbers.maximum.is_some() || numbers.multiple_of.is_some();
         (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(numbers)
     }
 
     /// Appends validation errors for `number` at `path`.
-    pub fn check(&self, number: &Number, path: &str, errs: &mut Vec<FieldError>) {
-        self.fits(number, "Checked", path, errs);
+    pub fn check(&self, number: &Number, path: &str, errors: &mut Vec<FieldError>) {
+        self.fits(number, "Checked", path, errors);
         let invalid = |requirement: String| {
             FieldError::invalid(path, number.clone(), format!("{path} in body should be {requirement}"))
         };
 
         if let Some(factor) = &self.multiple_of {
-            self.fits(factor, "MultipleOf", path, errs);
+            self.fits(factor, "MultipleOf", path, errors);
             if !is_multiple(number, factor) {
-                errs.push(invalid(format!("a multiple of {factor}")));
+                errors.push(invalid(format!("a multiple of {factor}")));
             }
         }
         if let Some((max, exclusive)) = &self.maximum {
-            self.fits(max, "Maximum boundary", path, errs);
+            self.fits(max, "Maximum boundary", path, errors);
             match compare(number, max) {
-                std::cmp::Ordering::Greater if !exclusive => errs.push(invalid(format!("less than or equal to {max}"))),
+                std::cmp::Ordering::Greater if !exclusive => {
+                    errors.push(invalid(format!("less than or equal to {max}")))
+                }
                 std::cmp::Ordering::Less => {}
-                _ if *exclusive => errs.push(invalid(format!("less than {max}"))),
+                _ if *exclusive => errors.push(invalid(format!("less than {max}"))),
                 _ => {}
             }
         }
         if let Some((min, exclusive)) = &self.minimum {
-            self.fits(min, "Minimum boundary", path, errs);
+            self.fits(min, "Minimum boundary", path, errors);
             match compare(number, min) {
-                std::cmp::Ordering::Less if !exclusive => errs.push(invalid(format!("greater than or equal to {min}"))),
+                std::cmp::Ordering::Less if !exclusive => {
+                    errors.push(invalid(format!("greater than or equal to {min}")))
+                }
                 std::cmp::Ordering::Greater => {}
-                _ if *exclusive => errs.push(invalid(format!("greater than {min}"))),
+                _ if *exclusive => errors.push(invalid(format!("greater than {min}"))),
                 _ => {}
             }
         }
@@ -66,7 +71,7 @@ impl Numbers {
 
     /// Checks that a number is in range for the type and format. As upstream, this also applies to the schema's own
     /// bounds.
-    fn fits(&self, number: &Number, subject: &str, path: &str, errs: &mut Vec<FieldError>) {
+    fn fits(&self, number: &Number, subject: &str, path: &str, errors: &mut Vec<FieldError>) {
         let Some(kind) = self.kind else { return };
         let integer = as_integer(number);
         let (fits, format) = match (kind, &*self.format) {
@@ -88,9 +93,10 @@ impl Numbers {
             }
             _ => (true, ""),
         };
+
         if !fits {
             let detail = format!("{subject} value must be of type {} {format} in {path}", kind.name());
-            errs.push(FieldError::invalid("<nil>", "", detail));
+            errors.push(FieldError::invalid("<nil>", "", detail));
         }
     }
 }

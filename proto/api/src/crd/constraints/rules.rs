@@ -82,7 +82,7 @@ impl Rule {
             scope.set(OLD, self.old(input)?);
         }
 
-        let at = || format!("{}{}", input.path, self.field_path).trim_start_matches('.').to_string();
+        let path = || format!("{}{}", input.path, self.field_path).trim_start_matches('.').to_string();
         match program.run(scope) {
             Ok(EvalResult::Bool(true)) => None,
             Ok(_) => {
@@ -94,7 +94,7 @@ impl Rule {
                     Some(message) => message.to_string(),
                     None => format!("failed rule: {}", self.text.trim()),
                 };
-                Some(FieldError::from_rule(self.reason, at(), input.json, computed_message.unwrap_or_else(default)))
+                Some(FieldError::from_rule(self.reason, path(), input.json, computed_message.unwrap_or_else(default)))
             }
             Err(error_text) => {
                 let kind = if input.json.is_object() { Value::from("object") } else { input.json.clone() };
@@ -134,7 +134,7 @@ struct RuleInput<'v> {
 impl Constraints {
     /// Appends CEL rule errors for an object. On unchanged values only transition rules run: a rule may be newer than
     /// the value, but a transition rule also restricts changes to other fields.
-    pub(super) fn check_rules(&self, object: &Value, old: Option<&Value>, errs: &mut Vec<FieldError>) {
+    pub(super) fn check_rules(&self, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         if !self.has_rules {
             return;
         }
@@ -143,14 +143,14 @@ impl Constraints {
             use FieldErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
             matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
         };
-        if errs.iter().any(blocks_rules) {
+        if errors.iter().any(blocks_rules) {
             let detail = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
-            errs.push(FieldError::invalid("<nil>", Value::Null, detail));
+            errors.push(FieldError::invalid("<nil>", Value::Null, detail));
             return;
         }
 
         let before = OldValue { value: old, is_unchanged: false };
-        let mut context = RuleContext { scope: Scope::new(UNITS), errs };
+        let mut context = RuleContext { scope: Scope::new(UNITS), errors };
         self.check_rules_at(object, before, None, &mut context);
     }
 
@@ -158,7 +158,7 @@ impl Constraints {
         &self,
         value: &Value,
         before: OldValue<'_>,
-        at: Option<&Trail<'_>>,
+        location: Option<&Trail<'_>>,
         context: &mut RuleContext<'_>,
     ) {
         let is_unchanged = before.is_unchanged || before.value == Some(value);
@@ -170,7 +170,7 @@ impl Constraints {
 
         if !self.rules.is_empty() {
             let input = RuleInput {
-                path: at.map(ToString::to_string).unwrap_or_default(),
+                path: location.map(ToString::to_string).unwrap_or_default(),
                 json: value,
                 old: old.map(|old| from_json(old, self)),
             };
@@ -180,7 +180,7 @@ impl Constraints {
                 if context.scope.budget().is_exhausted() {
                     return;
                 }
-                context.errs.extend(rule.evaluate(&input, &mut context.scope));
+                context.errors.extend(rule.evaluate(&input, &mut context.scope));
             }
         }
 
@@ -189,7 +189,7 @@ impl Constraints {
                 for (index, item) in items.iter().enumerate() {
                     let before = OldValue { value: old.and_then(|old| self.uniqueness.same(item, old)), is_unchanged };
                     if let Some(inner) = &self.items {
-                        let trail = Trail { parent: at, step: Step::Index(index) };
+                        let trail = Trail { parent: location, step: Step::Index(index) };
                         inner.check_rules_at(item, before, Some(&trail), context);
                     }
                 }
@@ -199,7 +199,7 @@ impl Constraints {
                     if let Some(inner) = self.property(key).or(self.additional.as_deref()) {
                         let before = OldValue { value: old.and_then(|old| old.get(key)), is_unchanged };
                         let step = if self.property(key).is_some() { Step::Key(key) } else { Step::Entry(key) };
-                        inner.check_rules_at(member, before, Some(&Trail { parent: at, step }), context);
+                        inner.check_rules_at(member, before, Some(&Trail { parent: location, step }), context);
                     }
                 }
             }
@@ -220,7 +220,7 @@ struct OldValue<'v> {
 /// Rule evaluation state for one object: the shared cost budget and the errors.
 struct RuleContext<'e> {
     scope: Scope<'static>,
-    errs: &'e mut Vec<FieldError>,
+    errors: &'e mut Vec<FieldError>,
 }
 
 impl ValueSchema for Constraints {

@@ -4,9 +4,9 @@ use super::Constraints;
 use skiff_json::{Value, json};
 
 fn errors(schema: &Value, value: &Value) -> String {
-    let mut errs = Vec::new();
-    Constraints::read(schema).check(value, None, &mut errs);
-    errs.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    let mut errors = Vec::new();
+    Constraints::read(schema).check(value, None, &mut errors);
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// Each case has a schema for field `x`, a value and the expected errors.
@@ -142,9 +142,9 @@ fn unchanged_values_are_ratcheted() {
         "l": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item}}});
     let old = json!({"a": "long", "b": "long", "l": [{"k": "x", "v": 9}, {"k": "y", "v": 1}]});
     let check = |new: Value, expect: &[&str]| {
-        let mut errs = Vec::new();
-        Constraints::read(&schema).check(&new, Some(&old), &mut errs);
-        assert_eq!(errs.iter().map(|e| e.field.as_str()).collect::<Vec<_>>(), expect, "{new}");
+        let mut errors = Vec::new();
+        Constraints::read(&schema).check(&new, Some(&old), &mut errors);
+        assert_eq!(errors.iter().map(|e| e.field.as_str()).collect::<Vec<_>>(), expect, "{new}");
     };
     check(old.clone(), &[]);
     check(json!({"a": "long", "b": "longer", "new": 1}), &["b"]);
@@ -163,9 +163,9 @@ fn only_transition_rules_run_on_unchanged_values() {
     let check = |before: &str, after: &str, expect: &[&str]| {
         let object =
             |phase: &str, n: i64| json!({"n": n, "spec": {"phase": phase}, "fleet": [{"spec": {"phase": "Adrift"}}]});
-        let mut errs = Vec::new();
-        Constraints::read(&schema).check(&object(after, 2), Some(&object(before, 1)), &mut errs);
-        assert_eq!(errs.iter().map(|e| e.detail.as_str()).collect::<Vec<_>>(), expect, "{before} {after}");
+        let mut errors = Vec::new();
+        Constraints::read(&schema).check(&object(after, 2), Some(&object(before, 1)), &mut errors);
+        assert_eq!(errors.iter().map(|e| e.detail.as_str()).collect::<Vec<_>>(), expect, "{before} {after}");
     };
     check("Up", "Up", &[]);
     check("Adrift", "Adrift", &[]);
@@ -219,10 +219,10 @@ fn malformed_schemas_are_ignored() {
 fn rules_name_map_keys_in_brackets_and_set_items_are_not_ratcheted() {
     let ruled = json!({"type": "string", "x-kubernetes-validations": [{"rule": "self != 'bad'"}]});
     let check = |x: Value, new: Value, old: Value, expect: &str| {
-        let mut errs = Vec::new();
+        let mut errors = Vec::new();
         let schema = json!({"type": "object", "properties": {"x": x}});
-        Constraints::read(&schema).check(&json!({"x": new}), Some(&json!({"x": old})), &mut errs);
-        assert_eq!(errs.first().map(|error| error.field.as_str()), Some(expect), "{x}");
+        Constraints::read(&schema).check(&json!({"x": new}), Some(&json!({"x": old})), &mut errors);
+        assert_eq!(errors.first().map(|error| error.field.as_str()), Some(expect), "{x}");
     };
     let map = |values: &Value| json!({"type": "object", "additionalProperties": values});
     let set = |items: &Value| json!({"type": "array", "x-kubernetes-list-type": "set", "items": items});

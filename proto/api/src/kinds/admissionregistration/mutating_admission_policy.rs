@@ -36,7 +36,7 @@ impl Rules for MutatingAdmissionPolicy {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::admission::mutating(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::admission::mutating(errors, object);
     }
 }

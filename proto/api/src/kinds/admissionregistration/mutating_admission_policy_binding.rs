@@ -33,8 +33,8 @@ impl Rules for MutatingAdmissionPolicyBinding {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::admission::binding(errs, object, false);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::admission::binding(errors, object, false);
     }
 
     fn defaults(&self, map: &mut Map) {

@@ -28,8 +28,8 @@ impl Rules for MutatingWebhookConfiguration {
         Generation::Of(&["webhooks"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::webhooks::all(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::webhooks::all(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {

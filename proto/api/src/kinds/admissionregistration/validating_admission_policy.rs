@@ -41,15 +41,15 @@ impl Rules for ValidatingAdmissionPolicy {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::admission::validating(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::admission::validating(errors, object);
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_user_metadata(new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::admission::policy_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::admission::policy_status(errors, new);
     }
 }

@@ -33,8 +33,8 @@ impl Rules for ValidatingAdmissionPolicyBinding {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::admission::binding(errs, object, true);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::admission::binding(errors, object, true);
     }
 
     fn defaults(&self, map: &mut Map) {

@@ -62,28 +62,28 @@ impl Rules for CustomResourceDefinition {
         Generation::Of(&["spec"])
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::crd::name(errs, object);
-        validate::crd::spec(errs, object);
-        validate::crd::rules(errs, object, None);
-        validate::crd::stored_versions(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::crd::name(errors, object);
+        validate::crd::spec(errors, object);
+        validate::crd::rules(errors, object, None);
+        validate::crd::stored_versions(errors, object);
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::crd::spec(errs, object);
-        validate::crd::stored_versions(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::crd::spec(errors, object);
+        validate::crd::stored_versions(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::crd::change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::crd::change(errors, new, old);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::crd::rules(errs, new, Some(old));
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::crd::rules(errors, new, Some(old));
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::crd::accepted_names(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::crd::accepted_names(errors, new);
     }
 
     fn deletion(&self) -> Deletion {
@@ -92,6 +92,7 @@ impl Rules for CustomResourceDefinition {
 
     fn mark_terminating(&self, object: &mut Value, now: Timestamp) {
         strategy::add_to_list(object, &["metadata", "finalizers"], CLEANUP_FINALIZER);
+
         let condition = json!({
             "type": CONDITION_TERMINATING,
             "status": "True",
@@ -99,6 +100,7 @@ impl Rules for CustomResourceDefinition {
             "reason": "InstanceDeletionPending",
             "message": "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon",
         });
+
         let mut conditions = meta::list_at(object, &["status", "conditions"]).to_vec();
         conditions.retain(|condition| meta::str_at(condition, &["type"]) != CONDITION_TERMINATING);
         conditions.push(condition);

@@ -40,10 +40,10 @@ impl Rules for APIService {
         metadata::segment
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::api_service::all(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::api_service::all(errors, object);
         let spec = |key| meta::str_at(object, &["spec", key]);
-        metadata::fixed_prefix(errs, object, &format!("{}.{}", spec("version"), spec("group")));
+        metadata::fixed_prefix(errors, object, &format!("{}.{}", spec("version"), spec("group")));
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -61,6 +61,7 @@ impl Rules for APIService {
         } else {
             format!("{}/{}", service("namespace"), service("name"))
         };
+
         let conditions = meta::list_at(object, &["status", "conditions"]);
         let available = conditions.iter().find(|condition| meta::str_at(condition, &["type"]) == "Available");
         let available =
@@ -68,6 +69,7 @@ impl Rules for APIService {
                 "True" => "True".to_owned(),
                 status => format!("{status} ({})", meta::str_at(condition, &["reason"])),
             });
+
         vec![backend.into(), available.into(), age(object, now)]
     }
 
@@ -75,7 +77,7 @@ impl Rules for APIService {
         strategy::keep_metadata(new, old, &["labels", "annotations", "finalizers", "ownerReferences"]);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::api_service::status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::api_service::status(errors, new);
     }
 }

@@ -10,12 +10,12 @@ pub(super) fn kind() -> Kind {
 struct ControllerRevision;
 
 impl Rules for ControllerRevision {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::revision(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::revision(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        check::immutable(errs, new, old, "data", &check::Path::new(""));
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        check::immutable(errors, new, old, "data", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -26,15 +26,15 @@ impl Rules for ControllerRevision {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let owner = meta::controller_of(obj).map(|owner| {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let owner = meta::controller_of(object).map(|owner| {
             owner_text(
                 meta::str_at(owner, &["apiVersion"]),
                 meta::str_at(owner, &["kind"]),
                 meta::str_at(owner, &["name"]),
             )
         });
-        vec![owner.unwrap_or_else(|| NONE.into()).into(), number(obj, &["revision"]).into(), age(obj, now)]
+        vec![owner.unwrap_or_else(|| NONE.into()).into(), number(object, &["revision"]).into(), age(object, now)]
     }
 }
 

@@ -33,16 +33,16 @@ impl Rules for DaemonSet {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::daemon_set(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::daemon_set(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::same_selector(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::same_selector(errors, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::status_counts(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -60,20 +60,20 @@ impl Rules for DaemonSet {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = template_containers(obj);
-        let count = |key: &str| Value::from(number(obj, &["status", key]));
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let [names, images] = template_containers(object);
+        let count = |key: &str| Value::from(number(object, &["status", key]));
         vec![
             count("desiredNumberScheduled"),
             count("currentNumberScheduled"),
             count("numberReady"),
             count("updatedNumberScheduled"),
             count("numberAvailable"),
-            labels(obj, &["spec", "template", "spec", "nodeSelector"]),
-            age(obj, now),
+            labels(object, &["spec", "template", "spec", "nodeSelector"]),
+            age(object, now),
             names,
             images,
-            selector(obj, &["spec", "selector"]),
+            selector(object, &["spec", "selector"]),
         ]
     }
 

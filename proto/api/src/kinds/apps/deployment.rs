@@ -26,16 +26,16 @@ impl Rules for Deployment {
         &["labels"]
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::deployment(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::deployment(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::same_selector(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::same_selector(errors, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::status_counts(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -50,16 +50,16 @@ impl Rules for Deployment {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = template_containers(obj);
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let [names, images] = template_containers(object);
         vec![
-            ready_of_desired(obj),
-            number(obj, &["status", "updatedReplicas"]).into(),
-            number(obj, &["status", "availableReplicas"]).into(),
-            age(obj, now),
+            ready_of_desired(object),
+            number(object, &["status", "updatedReplicas"]).into(),
+            number(object, &["status", "availableReplicas"]).into(),
+            age(object, now),
             names,
             images,
-            selector(obj, &["spec", "selector"]),
+            selector(object, &["spec", "selector"]),
         ]
     }
 

@@ -18,24 +18,24 @@ impl Rules for ReplicaSet {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::replica_set(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::replica_set(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::same_selector(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::same_selector(errors, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::status_counts(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(REPLICAS)
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        replicas(obj, now, selector(obj, &["spec", "selector"]))
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        replicas(object, now, selector(object, &["spec", "selector"]))
     }
 
     fn pod_template(&self) -> Option<&'static [&'static str]> {

@@ -18,26 +18,26 @@ impl Rules for StatefulSet {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::stateful_set(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::stateful_set(errors, object);
     }
 
     /// Compares the entire spec, so that changes to immutable fields produce a single error.
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::stateful_set_update(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::stateful_set_update(errors, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::status_counts(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Ready", "string", 0, "Ready pods out of desired pods"), AGE, CONTAINERS, IMAGES])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = template_containers(obj);
-        vec![ready_of_desired(obj), age(obj, now), names, images]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let [names, images] = template_containers(object);
+        vec![ready_of_desired(object), age(object, now), names, images]
     }
 
     fn pod_template(&self) -> Option<&'static [&'static str]> {

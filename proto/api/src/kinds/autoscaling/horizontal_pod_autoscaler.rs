@@ -31,12 +31,12 @@ impl Rules for V2 {
         fill(object, "v2");
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::autoscaling::autoscaler(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::autoscaling::autoscaler(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::autoscaling::status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::autoscaling::status(errors, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -67,14 +67,14 @@ impl Rules for V1 {
         fill(object, "v1");
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
         let mut object = object.clone();
         skiff_objects::autoscaling::to_v2(&mut object);
-        validate::autoscaling::autoscaler(errs, &object);
+        validate::autoscaling::autoscaler(errors, &object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::autoscaling::status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::autoscaling::status(errors, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -105,31 +105,32 @@ fn columns() -> Vec<Column> {
     ])
 }
 
-fn autoscaler(obj: &Value, now: Timestamp) -> Vec<Value> {
+fn autoscaler(object: &Value, now: Timestamp) -> Vec<Value> {
     let reference = format!(
         "{}/{}",
-        meta::str_at(obj, &["spec", "scaleTargetRef", "kind"]),
-        meta::str_at(obj, &["spec", "scaleTargetRef", "name"])
+        meta::str_at(object, &["spec", "scaleTargetRef", "kind"]),
+        meta::str_at(object, &["spec", "scaleTargetRef", "name"])
     );
-    let least = meta::i64_at(obj, &["spec", "minReplicas"]).map_or(UNSET.to_string(), |replicas| replicas.to_string());
+    let least =
+        meta::i64_at(object, &["spec", "minReplicas"]).map_or(UNSET.to_string(), |replicas| replicas.to_string());
     vec![
         reference.into(),
-        metrics(obj).into(),
+        metrics(object).into(),
         least.into(),
-        number(obj, &["spec", "maxReplicas"]).into(),
-        number(obj, &["status", "currentReplicas"]).into(),
-        age(obj, now),
+        number(object, &["spec", "maxReplicas"]).into(),
+        number(object, &["status", "currentReplicas"]).into(),
+        age(object, now),
     ]
 }
 
 /// Formats up to two metrics (`cpu: 20%/80%, ...`), followed by the number of others.
-fn metrics(obj: &Value) -> String {
-    let specs = meta::list_at(obj, &["spec", "metrics"]);
+fn metrics(object: &Value) -> String {
+    let specs = meta::list_at(object, &["spec", "metrics"]);
     if specs.is_empty() {
         return NONE.into();
     }
 
-    let current = meta::list_at(obj, &["status", "currentMetrics"]);
+    let current = meta::list_at(object, &["status", "currentMetrics"]);
     let mut shown: Vec<String> = Vec::new();
     for (i, spec) in specs.iter().enumerate() {
         let (source, name_path): (&str, &[&str]) = match meta::str_at(spec, &["type"]) {

@@ -9,8 +9,8 @@ pub(super) fn kind() -> Kind {
 struct Scale;
 
 impl Rules for Scale {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::scale(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::scale(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -21,7 +21,11 @@ impl Rules for Scale {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![number(obj, &["spec", "replicas"]).into(), number(obj, &["status", "replicas"]).into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![
+            number(object, &["spec", "replicas"]).into(),
+            number(object, &["status", "replicas"]).into(),
+            age(object, now),
+        ]
     }
 }

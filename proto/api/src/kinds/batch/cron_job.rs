@@ -21,13 +21,13 @@ impl Rules for CronJob {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::batch::cron_job(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::batch::cron_job(errors, object);
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::batch::cron_job(errs, object);
-        validate::batch::cron_job_name(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::batch::cron_job(errors, object);
+        validate::batch::cron_job_name(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -44,28 +44,28 @@ impl Rules for CronJob {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(obj, &["spec", "jobTemplate", "spec", "template", "spec", "containers"]);
-        let suspend = match meta::at(obj, &["spec", "suspend"]) {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let [names, images] = containers(object, &["spec", "jobTemplate", "spec", "template", "spec", "containers"]);
+        let suspend = match meta::at(object, &["spec", "suspend"]) {
             Some(Value::Bool(true)) => "True",
             Some(Value::Bool(false)) => "False",
             _ => UNSET,
         };
-        let last = match meta::time_at(obj, &["status", "lastScheduleTime"]) {
-            Some(_) => since(obj, &["status", "lastScheduleTime"], now),
+        let last = match meta::time_at(object, &["status", "lastScheduleTime"]) {
+            Some(_) => since(object, &["status", "lastScheduleTime"], now),
             None => NONE.into(),
         };
 
         vec![
-            text(obj, &["spec", "schedule"]),
-            text_or(obj, &["spec", "timeZone"], NONE),
+            text(object, &["spec", "schedule"]),
+            text_or(object, &["spec", "timeZone"], NONE),
             suspend.into(),
-            meta::list_at(obj, &["status", "active"]).len().into(),
+            meta::list_at(object, &["status", "active"]).len().into(),
             last.into(),
-            age(obj, now),
+            age(object, now),
             names,
             images,
-            selector(obj, &["spec", "jobTemplate", "spec", "selector"]),
+            selector(object, &["spec", "jobTemplate", "spec", "selector"]),
         ]
     }
 

@@ -21,15 +21,15 @@ impl Rules for Job {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::batch::job(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::batch::job(errors, object);
     }
 
-    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
-        self.validate(errs, new);
-        metadata::update(errs, new, old);
-        metadata::revalidate(errs, new, self.name_rule());
-        validate::batch::job_update(errs, new, old);
+    fn validate_update(&self, errors: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
+        self.validate(errors, new);
+        metadata::update(errors, new, old);
+        metadata::revalidate(errors, new, self.name_rule());
+        validate::batch::job_update(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -55,28 +55,31 @@ impl Rules for Job {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = template_containers(obj);
-        let succeeded = number(obj, &["status", "succeeded"]);
-        let completions = match (meta::i64_at(obj, &["spec", "completions"]), number(obj, &["spec", "parallelism"])) {
-            (Some(wanted), _) => format!("{succeeded}/{wanted}"),
-            (None, many) if many > 1 => format!("{succeeded}/1 of {many}"),
-            _ => format!("{succeeded}/1"),
-        };
-        let duration =
-            match (meta::time_at(obj, &["status", "startTime"]), meta::time_at(obj, &["status", "completionTime"])) {
-                (None, _) => String::new(),
-                (Some(start), end) => human_duration(end.unwrap_or(now).duration_since(start).as_secs()),
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let [names, images] = template_containers(object);
+        let succeeded = number(object, &["status", "succeeded"]);
+        let completions =
+            match (meta::i64_at(object, &["spec", "completions"]), number(object, &["spec", "parallelism"])) {
+                (Some(wanted), _) => format!("{succeeded}/{wanted}"),
+                (None, many) if many > 1 => format!("{succeeded}/1 of {many}"),
+                _ => format!("{succeeded}/1"),
             };
+        let duration = match (
+            meta::time_at(object, &["status", "startTime"]),
+            meta::time_at(object, &["status", "completionTime"]),
+        ) {
+            (None, _) => String::new(),
+            (Some(start), end) => human_duration(end.unwrap_or(now).duration_since(start).as_secs()),
+        };
 
         vec![
-            job_status(obj).into(),
+            job_status(object).into(),
             completions.into(),
             duration.into(),
-            age(obj, now),
+            age(object, now),
             names,
             images,
-            selector(obj, &["spec", "selector"]),
+            selector(object, &["spec", "selector"]),
         ]
     }
 
@@ -100,26 +103,26 @@ impl Rules for Job {
         warnings::template(out, object, &["spec", "template"]);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::job_status::update(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::job_status::update(errors, new, old);
     }
 }
 
 /// Generates a selector from the UID, so that two Jobs never select each other's pods.
-fn create(obj: &mut Value) {
-    if meta::bool_at(obj, &["spec", "manualSelector"]) {
+fn create(object: &mut Value) {
+    if meta::bool_at(object, &["spec", "manualSelector"]) {
         return;
     }
 
-    let uid = meta::uid(obj).to_string();
-    let name = meta::name(obj).to_string();
+    let uid = meta::uid(object).to_string();
+    let name = meta::name(object).to_string();
     let labels = [
         ("batch.kubernetes.io/controller-uid", &uid),
         ("batch.kubernetes.io/job-name", &name),
         ("controller-uid", &uid),
         ("job-name", &name),
     ];
-    let Some(spec) = obj.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
 
     if let Some(template) = spec.get_mut("template") {
         for (key, value) in labels {
@@ -144,16 +147,16 @@ fn create(obj: &mut Value) {
     }
 
     // A Job without labels gets its pod template's labels.
-    if meta::labels(obj).is_none_or(Map::is_empty)
-        && let Some(labels) = obj.pointer("/spec/template/metadata/labels").cloned()
+    if meta::labels(object).is_none_or(Map::is_empty)
+        && let Some(labels) = object.pointer("/spec/template/metadata/labels").cloned()
     {
-        meta::set(obj, "labels", labels);
+        meta::set(object, "labels", labels);
     }
 }
 
-fn job_status(obj: &Value) -> &'static str {
+fn job_status(object: &Value) -> &'static str {
     let is_true = |name: &str| {
-        let mut conditions = meta::list_at(obj, &["status", "conditions"]).iter();
+        let mut conditions = meta::list_at(object, &["status", "conditions"]).iter();
         conditions.any(|condition| {
             meta::str_at(condition, &["type"]) == name && meta::str_at(condition, &["status"]) == "True"
         })
@@ -164,7 +167,7 @@ fn job_status(obj: &Value) -> &'static str {
             return condition;
         }
     }
-    if meta::is_being_deleted(obj) {
+    if meta::is_being_deleted(object) {
         return "Terminating";
     }
     for condition in ["Suspended", "FailureTarget", "SuccessCriteriaMet"] {

@@ -59,12 +59,12 @@ impl Rules for CertificateSigningRequest {
         strategy::certificates::status(new, old);
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        signing_request(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        signing_request(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::certificates::change(errs, new, old, false);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::certificates::change(errors, new, old, false);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -81,12 +81,12 @@ impl Rules for CertificateSigningRequest {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let duration = meta::i64_at(obj, &["spec", "expirationSeconds"]).map_or(NONE.to_string(), human_duration);
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let duration = meta::i64_at(object, &["spec", "expirationSeconds"]).map_or(NONE.to_string(), human_duration);
 
         let mut states = Vec::new();
         for condition in ["Approved", "Denied", "Failed"] {
-            if meta::list_at(obj, &["status", "conditions"])
+            if meta::list_at(object, &["status", "conditions"])
                 .iter()
                 .any(|entry| meta::str_at(entry, &["type"]) == condition)
             {
@@ -96,56 +96,56 @@ impl Rules for CertificateSigningRequest {
         if states.is_empty() {
             states.push("Pending");
         }
-        if !meta::str_at(obj, &["status", "certificate"]).is_empty() {
+        if !meta::str_at(object, &["status", "certificate"]).is_empty() {
             states.push("Issued");
         }
 
         vec![
-            age(obj, now),
-            text(obj, &["spec", "signerName"]),
-            text(obj, &["spec", "username"]),
+            age(object, now),
+            text(object, &["spec", "signerName"]),
+            text(object, &["spec", "username"]),
             duration.into(),
             states.join(",").into(),
         ]
     }
 }
 
-fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
-    let spec = obj.get("spec").unwrap_or(&Value::Null);
+fn signing_request(errors: &mut Vec<FieldError>, object: &Value) {
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
 
     let request = check::text(spec, "request");
     let pem = skiff_types::base64::decode(request).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).trim_start().starts_with("-----BEGIN CERTIFICATE REQUEST-----") {
         let detail = "PEM block type must be CERTIFICATE REQUEST";
-        errs.push(FieldError::invalid(path.child("request"), shown(spec, "request"), detail));
+        errors.push(FieldError::invalid(path.child("request"), shown(spec, "request"), detail));
     }
 
     let usages = list(spec, "usages");
     if usages.is_empty() {
-        errs.push(FieldError::required(path.child("usages"), ""));
+        errors.push(FieldError::required(path.child("usages"), ""));
     }
     let mut seen = HashSet::new();
     for (i, usage) in usages.iter().enumerate() {
-        let at = path.child("usages").index(i);
+        let usage_path = path.child("usages").index(i);
         if !usage.as_str().is_some_and(|usage| USAGES.contains(&usage)) {
-            errs.push(FieldError::not_supported(at, usage.clone(), USAGES));
+            errors.push(FieldError::not_supported(usage_path, usage.clone(), USAGES));
         } else if !seen.insert(usage) {
-            errs.push(FieldError::duplicate(at, usage.clone()));
+            errors.push(FieldError::duplicate(usage_path, usage.clone()));
         }
     }
 
     if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < EXPIRATION_SECONDS_MIN) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-        errs.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
+        errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
     }
 
     if check::text(spec, "signerName") == "kubernetes.io/legacy-unknown" {
         let detail = "the legacy signerName is not allowed via this API version";
-        errs.push(FieldError::invalid(path.child("signerName"), check::text(spec, "signerName"), detail));
+        errors.push(FieldError::invalid(path.child("signerName"), check::text(spec, "signerName"), detail));
         return;
     }
-    required_formatted(errs, spec, "signerName", &path, signer_name);
+    required_formatted(errors, spec, "signerName", &path, signer_name);
 }
 
 /// `example.com/signer-name`. The path may be a namespace and a name, joined by a dot.
@@ -154,6 +154,7 @@ fn signer_name(name: &str) -> Vec<String> {
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return vec!["must be a fully qualified domain and path of the form 'example.com/signer-name'".into()];
     };
+
     let labels = domain.split('.').flat_map(names::dns1123_label);
     let mut problems: Vec<String> = labels.chain(path.split('.').flat_map(names::dns1123_subdomain)).take(1).collect();
     if !domain.contains('.') {

@@ -18,16 +18,16 @@ impl Rules for Lease {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        lease(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        lease(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Holder", "string", 0, "Identity of the lease holder"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![text(obj, &["spec", "holderIdentity"]), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![text(object, &["spec", "holderIdentity"]), age(object, now)]
     }
 
     /// Drops the coordinated leader election fields, because that feature is off, as upstream.
@@ -40,14 +40,14 @@ impl Rules for Lease {
     }
 }
 
-fn lease(errs: &mut Vec<FieldError>, obj: &Value) {
+fn lease(errors: &mut Vec<FieldError>, object: &Value) {
     let null = Value::Null;
-    let spec = obj.get("spec").unwrap_or(&null);
+    let spec = object.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
     if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
-        errs.push(FieldError::invalid(path.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
+        errors.push(FieldError::invalid(path.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
     }
     if let Some(count) = int(spec, "leaseTransitions").filter(|count| *count < 0) {
-        errs.push(FieldError::invalid(path.child("leaseTransitions"), count, NEGATIVE));
+        errors.push(FieldError::invalid(path.child("leaseTransitions"), count, NEGATIVE));
     }
 }

@@ -10,18 +10,18 @@ pub(super) fn kind() -> Kind {
 struct Binding;
 
 impl Rules for Binding {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        binding(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        binding(errors, object);
     }
 }
 
-fn binding(errs: &mut Vec<FieldError>, obj: &Value) {
+fn binding(errors: &mut Vec<FieldError>, object: &Value) {
     let null = Value::Null;
-    let target = obj.get("target").unwrap_or(&null);
+    let target = object.get("target").unwrap_or(&null);
     let path = Path::new("target");
     let kind = check::text(target, "kind");
     if !matches!(kind, "" | "Node") {
-        errs.push(FieldError::not_supported(path.child("kind"), kind, &["Node", "<empty>"]));
+        errors.push(FieldError::not_supported(path.child("kind"), kind, &["Node", "<empty>"]));
     }
-    required(errs, target, "name", &path);
+    required(errors, target, "name", &path);
 }

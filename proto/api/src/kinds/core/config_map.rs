@@ -9,20 +9,20 @@ pub(super) fn kind() -> Kind {
 struct ConfigMap;
 
 impl Rules for ConfigMap {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::cluster::config_map(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::cluster::config_map(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::cluster::immutable_data(errs, new, old, &["data", "binaryData"]);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::cluster::immutable_data(errors, new, old, &["data", "binaryData"]);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Data", "string", 0, "Number of entries"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![(entries(obj, "data") + entries(obj, "binaryData")).into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![(entries(object, "data") + entries(object, "binaryData")).into(), age(object, now)]
     }
 
     fn usage(&self, _object: &Value, used: &mut Usage) {

@@ -19,16 +19,16 @@ impl Rules for Endpoints {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::service::endpoints(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::service::endpoints(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Endpoints", "string", 0, "Addresses behind the service"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![endpoints(obj).into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![endpoints(object).into(), age(object, now)]
     }
 
     fn deprecation(&self) -> Option<&'static str> {
@@ -36,9 +36,9 @@ impl Rules for Endpoints {
     }
 }
 
-fn endpoints(obj: &Value) -> String {
+fn endpoints(object: &Value) -> String {
     let mut endpoints = Vec::new();
-    for subset in meta::list_at(obj, &["subsets"]) {
+    for subset in meta::list_at(object, &["subsets"]) {
         let ports = meta::list_at(subset, &["ports"]);
         for address in meta::list_at(subset, &["addresses"]) {
             let ip = meta::str_at(address, &["ip"]);

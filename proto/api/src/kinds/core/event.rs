@@ -17,8 +17,8 @@ impl Rules for Event {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::events::common(errs, object, "reportingComponent");
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::events::common(errors, object, "reportingComponent");
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -32,8 +32,8 @@ impl Rules for LimitRange {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::policy::limit_range(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::policy::limit_range(errors, object);
     }
 }
 

@@ -45,8 +45,8 @@ impl Rules for Namespace {
         metadata::label
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        namespace(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        namespace(errors, object);
     }
 
     fn deletion(&self) -> Deletion {
@@ -65,16 +65,16 @@ impl Rules for Namespace {
         columns_from_specs(&[("Status", "string", 0, "Phase of the namespace"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![text(obj, &["status", "phase"]), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![text(object, &["status", "phase"]), age(object, now)]
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
         let (expected, when) =
             if meta::is_being_deleted(new) { ("Terminating", "is not empty") } else { ("Active", "is empty") };
         let phase = meta::str_at(new, &["status", "phase"]);
         if phase != expected {
-            errs.push(FieldError::invalid(
+            errors.push(FieldError::invalid(
                 "status.Phase",
                 phase,
                 format!("may only be '{expected}' if `deletionTimestamp` {when}"),
@@ -83,31 +83,31 @@ impl Rules for Namespace {
     }
 }
 
-fn namespace(errs: &mut Vec<FieldError>, obj: &Value) {
-    pod_security_labels(errs, obj);
-    for name in meta::list_at(obj, &["spec", "finalizers"]) {
-        metadata::namespace_finalizer(errs, name, &Path::new("spec.finalizers"));
+fn namespace(errors: &mut Vec<FieldError>, object: &Value) {
+    pod_security_labels(errors, object);
+    for name in meta::list_at(object, &["spec", "finalizers"]) {
+        metadata::namespace_finalizer(errors, name, &Path::new("spec.finalizers"));
     }
 }
 
 /// Validates the Pod Security labels.
-fn pod_security_labels(errs: &mut Vec<FieldError>, obj: &Value) {
+fn pod_security_labels(errors: &mut Vec<FieldError>, object: &Value) {
     for mode in ["enforce", "audit", "warn"] {
         let key = format!("pod-security.kubernetes.io/{mode}");
-        let at = Path::new("metadata").child("labels");
-        if let Some(level) = meta::label(obj, &key)
+        let path = Path::new("metadata").child("labels");
+        if let Some(level) = meta::label(object, &key)
             && !matches!(level, "privileged" | "baseline" | "restricted")
         {
             let detail = "must be one of privileged, baseline, restricted";
-            errs.push(FieldError::invalid(at.key(&key), level, detail));
+            errors.push(FieldError::invalid(path.key(&key), level, detail));
         }
         let key = format!("{key}-version");
-        if let Some(version) = meta::label(obj, &key) {
+        if let Some(version) = meta::label(object, &key) {
             let minor = version
                 .strip_prefix("v1.")
                 .filter(|minor| !minor.is_empty() && minor.bytes().all(|byte| byte.is_ascii_digit()));
             if version != "latest" && minor.is_none_or(|minor| minor.len() > 1 && minor.starts_with('0')) {
-                errs.push(FieldError::invalid(at.key(&key), version, "must be \"latest\" or \"v1.x\""));
+                errors.push(FieldError::invalid(path.key(&key), version, "must be \"latest\" or \"v1.x\""));
             }
         }
     }

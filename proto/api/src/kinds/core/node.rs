@@ -41,12 +41,12 @@ impl Rules for Node {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::cluster::node(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::cluster::node(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::cluster::node_update(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::cluster::node_update(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -74,8 +74,8 @@ impl Rules for Node {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let ready = meta::list_at(obj, &["status", "conditions"])
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let ready = meta::list_at(object, &["status", "conditions"])
             .iter()
             .find(|condition| meta::str_at(condition, &["type"]) == "Ready");
         let mut status = match ready {
@@ -83,15 +83,15 @@ impl Rules for Node {
             Some(_) => "NotReady".to_string(),
             None => "Unknown".to_string(),
         };
-        if let Some(suspicion) = skiff_types::suspicion::label(obj).filter(|_| status == "Ready") {
+        if let Some(suspicion) = skiff_types::suspicion::label(object).filter(|_| status == "Ready") {
             status = format!("{status},{suspicion}");
         }
-        if meta::bool_at(obj, &["spec", "unschedulable"]) {
+        if meta::bool_at(object, &["spec", "unschedulable"]) {
             status.push_str(",SchedulingDisabled");
         }
 
         let mut roles: Vec<&str> = Vec::new();
-        for (key, value) in meta::labels(obj).into_iter().flatten() {
+        for (key, value) in meta::labels(object).into_iter().flatten() {
             match key.strip_prefix("node-role.kubernetes.io/") {
                 Some(role) if !role.is_empty() => roles.push(role),
                 _ if key == "kubernetes.io/role" => roles.extend(value.as_str().filter(|role| !role.is_empty())),
@@ -102,17 +102,17 @@ impl Rules for Node {
         roles.dedup();
 
         let address = |kind: &str| {
-            let found = meta::list_at(obj, &["status", "addresses"])
+            let found = meta::list_at(object, &["status", "addresses"])
                 .iter()
                 .find(|address| meta::str_at(address, &["type"]) == kind);
             Value::from(found.map_or(NONE, |address| meta::str_at(address, &["address"])))
         };
-        let info = |key: &str| text_or(obj, &["status", "nodeInfo", key], "<unknown>");
+        let info = |key: &str| text_or(object, &["status", "nodeInfo", key], "<unknown>");
         vec![
             status.into(),
             if roles.is_empty() { NONE.into() } else { roles.join(",").into() },
-            age(obj, now),
-            text(obj, &["status", "nodeInfo", "kubeletVersion"]),
+            age(object, now),
+            text(object, &["status", "nodeInfo", "kubeletVersion"]),
             address("InternalIP"),
             address("ExternalIP"),
             info("osImage"),
@@ -121,8 +121,8 @@ impl Rules for Node {
         ]
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::cluster::node_status(errs, new);
-        validate::cluster::node_addresses(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::cluster::node_status(errors, new);
+        validate::cluster::node_addresses(errors, new);
     }
 }

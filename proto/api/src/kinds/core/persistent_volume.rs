@@ -26,12 +26,12 @@ impl Rules for PersistentVolume {
         strategy::set_or_remove(object, "status", Some(json!({"phase": "Pending"})));
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::storage::volume(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::storage::volume(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::storage::volume_update(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::storage::volume_update(errors, new, old);
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -53,21 +53,23 @@ impl Rules for PersistentVolume {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let claim =
-            (meta::str_at(obj, &["spec", "claimRef", "namespace"]), meta::str_at(obj, &["spec", "claimRef", "name"]));
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let claim = (
+            meta::str_at(object, &["spec", "claimRef", "namespace"]),
+            meta::str_at(object, &["spec", "claimRef", "name"]),
+        );
         let claim = if claim.1.is_empty() { String::new() } else { format!("{}/{}", claim.0, claim.1) };
         vec![
-            size(obj, &["spec", "capacity", "storage"]),
-            access_modes(obj, &["spec", "accessModes"]),
-            text(obj, &["spec", "persistentVolumeReclaimPolicy"]),
-            phase(obj),
+            size(object, &["spec", "capacity", "storage"]),
+            access_modes(object, &["spec", "accessModes"]),
+            text(object, &["spec", "persistentVolumeReclaimPolicy"]),
+            phase(object),
             claim.into(),
-            text(obj, &["spec", "storageClassName"]),
-            text_or(obj, &["spec", "volumeAttributesClassName"], UNSET),
-            text(obj, &["status", "reason"]),
-            age(obj, now),
-            text_or(obj, &["spec", "volumeMode"], UNSET),
+            text(object, &["spec", "storageClassName"]),
+            text_or(object, &["spec", "volumeAttributesClassName"], UNSET),
+            text(object, &["status", "reason"]),
+            age(object, now),
+            text_or(object, &["spec", "volumeMode"], UNSET),
         ]
     }
 

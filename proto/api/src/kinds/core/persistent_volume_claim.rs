@@ -21,12 +21,12 @@ impl Rules for PersistentVolumeClaim {
         strategy::set_or_remove(object, "status", Some(json!({"phase": "Pending"})));
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::storage::claim(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::storage::claim(errors, object);
     }
 
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::storage::claim_update(errs, new, old);
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::storage::claim_update(errors, new, old);
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -46,18 +46,18 @@ impl Rules for PersistentVolumeClaim {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let is_bound = !meta::str_at(obj, &["spec", "volumeName"]).is_empty();
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let is_bound = !meta::str_at(object, &["spec", "volumeName"]).is_empty();
         let when_bound = |value: Value| if is_bound { value } else { "".into() };
         vec![
-            phase(obj),
-            text(obj, &["spec", "volumeName"]),
-            when_bound(size(obj, &["status", "capacity", "storage"])),
-            when_bound(access_modes(obj, &["status", "accessModes"])),
-            text(obj, &["spec", "storageClassName"]),
-            text_or(obj, &["spec", "volumeAttributesClassName"], UNSET),
-            age(obj, now),
-            text_or(obj, &["spec", "volumeMode"], UNSET),
+            phase(object),
+            text(object, &["spec", "volumeName"]),
+            when_bound(size(object, &["status", "capacity", "storage"])),
+            when_bound(access_modes(object, &["status", "accessModes"])),
+            text(object, &["spec", "storageClassName"]),
+            text_or(object, &["spec", "volumeAttributesClassName"], UNSET),
+            age(object, now),
+            text_or(object, &["spec", "volumeMode"], UNSET),
         ]
     }
 
@@ -82,7 +82,7 @@ impl Rules for PersistentVolumeClaim {
         skiff_types::volume_classes::ignore_former_class(new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::storage::claim_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::storage::claim_status(errors, new);
     }
 }

@@ -58,16 +58,16 @@ impl Rules for Pod {
         &["deletionTimestamp", "ownerReferences"]
     }
 
-    fn validate_create(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, object: &Value) {
-        validate::pod::create(errs, object);
+    fn validate_create(&self, errors: &mut Vec<FieldError>, _kind: KindFacts<'_>, object: &Value) {
+        validate::pod::create(errors, object);
     }
 
-    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
-        validate::pod::update(errs, new, old);
+    fn validate_update(&self, errors: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
+        validate::pod::update(errors, new, old);
     }
 
-    fn validate_status_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
-        validate::pod::status_update(errs, new, old);
+    fn validate_status_update(&self, errors: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
+        validate::pod::status_update(errors, new, old);
     }
 
     fn deletion(&self) -> Deletion {

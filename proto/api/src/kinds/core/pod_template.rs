@@ -17,9 +17,9 @@ impl Rules for PodTemplate {
         Generation::Of(&["template"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
         let template = object.get("template").unwrap_or(&Value::Null);
-        validate::pod::template(errs, template, &check::Path::new("template"));
+        validate::pod::template(errors, template, &check::Path::new("template"));
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -34,9 +34,9 @@ impl Rules for PodTemplate {
         ])
     }
 
-    fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(obj, &["template", "spec", "containers"]);
-        vec![names, images, labels(obj, &["template", "metadata", "labels"])]
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        let [names, images] = containers(object, &["template", "spec", "containers"]);
+        vec![names, images, labels(object, &["template", "metadata", "labels"])]
     }
 
     fn pod_template(&self) -> Option<&'static [&'static str]> {

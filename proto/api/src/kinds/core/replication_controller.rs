@@ -23,12 +23,12 @@ impl Rules for ReplicationController {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::workloads::replication_controller(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::workloads::replication_controller(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::workloads::status_counts(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -46,8 +46,8 @@ impl Rules for ReplicationController {
         columns_from_specs(REPLICAS)
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        replicas(obj, now, labels(obj, &["spec", "selector"]))
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        replicas(object, now, labels(object, &["spec", "selector"]))
     }
 
     fn orphans_by_default(&self) -> bool {

@@ -14,12 +14,12 @@ impl Rules for ResourceQuota {
         false
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::policy::quota(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::policy::quota(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::policy::quota_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::policy::quota_update(errors, new, old);
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -34,13 +34,15 @@ impl Rules for ResourceQuota {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let mut hard: Vec<(&String, &Value)> = meta::map_at(obj, &["status", "hard"]).into_iter().flatten().collect();
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let mut hard: Vec<(&String, &Value)> =
+            meta::map_at(object, &["status", "hard"]).into_iter().flatten().collect();
         hard.sort_by_key(|(name, _)| *name);
+
         let mut requests = Vec::new();
         let mut limits = Vec::new();
         for (name, allowed) in hard {
-            let used = meta::str_at(obj, &["status", "used", name]);
+            let used = meta::str_at(object, &["status", "used", name]);
             let cell = format!(
                 "{name}: {}/{}",
                 if used.is_empty() { "0" } else { used },
@@ -48,7 +50,8 @@ impl Rules for ResourceQuota {
             );
             if name.starts_with("limits") { limits.push(cell) } else { requests.push(cell) }
         }
-        vec![requests.join(", ").into(), limits.join(", ").into(), age(obj, now)]
+
+        vec![requests.join(", ").into(), limits.join(", ").into(), age(object, now)]
     }
 
     fn usage(&self, _object: &Value, used: &mut Usage) {
@@ -61,7 +64,7 @@ impl Rules for ResourceQuota {
         }
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::policy::quota_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::policy::quota_status(errors, new);
     }
 }

@@ -22,12 +22,12 @@ impl Rules for Secret {
         }
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::cluster::secret(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::cluster::secret(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::cluster::secret_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::cluster::secret_update(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -42,8 +42,8 @@ impl Rules for Secret {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![text(obj, &["type"]), entries(obj, "data").into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![text(object, &["type"]), entries(object, "data").into(), age(object, now)]
     }
 
     fn usage(&self, _object: &Value, used: &mut Usage) {

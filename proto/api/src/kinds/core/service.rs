@@ -41,16 +41,16 @@ impl Rules for Service {
         metadata::label
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::service::service(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::service::service(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::service::update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::service::update(errors, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::service::status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::service::status(errors, new);
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -72,9 +72,9 @@ impl Rules for Service {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let first = meta::list_at(obj, &["spec", "clusterIPs"]).first().and_then(Value::as_str);
-        let ports = meta::list_at(obj, &["spec", "ports"]).iter().map(|port| {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let first = meta::list_at(object, &["spec", "clusterIPs"]).first().and_then(Value::as_str);
+        let ports = meta::list_at(object, &["spec", "ports"]).iter().map(|port| {
             let number = meta::i64_at(port, &["port"]).unwrap_or(0);
             let protocol = meta::str_at(port, &["protocol"]);
             match meta::i64_at(port, &["nodePort"]).unwrap_or(0) {
@@ -83,12 +83,12 @@ impl Rules for Service {
             }
         });
         vec![
-            text(obj, &["spec", "type"]),
+            text(object, &["spec", "type"]),
             first.unwrap_or(NONE).into(),
-            external(obj).into(),
+            external(object).into(),
             joined(ports).into(),
-            age(obj, now),
-            labels(obj, &["spec", "selector"]),
+            age(object, now),
+            labels(object, &["spec", "selector"]),
         ]
     }
 
@@ -102,18 +102,18 @@ impl Rules for Service {
     }
 }
 
-fn external(obj: &Value) -> String {
+fn external(object: &Value) -> String {
     let external_ips =
-        || meta::list_at(obj, &["spec", "externalIPs"]).iter().filter_map(Value::as_str).map(str::to_string);
-    match meta::str_at(obj, &["spec", "type"]) {
+        || meta::list_at(object, &["spec", "externalIPs"]).iter().filter_map(Value::as_str).map(str::to_string);
+    match meta::str_at(object, &["spec", "type"]) {
         "ClusterIP" | "NodePort" => joined(external_ips()),
         "LoadBalancer" => {
-            let balanced = meta::list_at(obj, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
+            let balanced = meta::list_at(object, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
             let mut addresses: Vec<String> = balanced.filter(|address| !address.is_empty()).collect();
             addresses.extend(external_ips());
             if addresses.is_empty() { "<pending>".into() } else { addresses.join(",") }
         }
-        "ExternalName" => meta::str_at(obj, &["spec", "externalName"]).to_string(),
+        "ExternalName" => meta::str_at(object, &["spec", "externalName"]).to_string(),
         _ => "<unknown>".into(),
     }
 }

@@ -23,8 +23,8 @@ impl Rules for ServiceAccount {
         columns_from_specs(&[("Secrets", "string", 0, "Number of referenced secrets"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![meta::list_at(obj, &["secrets"]).len().into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![meta::list_at(object, &["secrets"]).len().into(), age(object, now)]
     }
 
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {

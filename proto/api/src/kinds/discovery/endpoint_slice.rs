@@ -23,12 +23,12 @@ impl Rules for EndpointSlice {
         Generation::Of(&["metadata.labels", "endpoints", "ports"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::service::endpoint_slice(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::service::endpoint_slice(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        check::immutable(errs, new, old, "addressType", &check::Path::new(""));
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        check::immutable(errors, new, old, "addressType", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -40,8 +40,8 @@ impl Rules for EndpointSlice {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let ports: Vec<String> = meta::list_at(obj, &["ports"])
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let ports: Vec<String> = meta::list_at(object, &["ports"])
             .iter()
             .map(|port| match meta::i64_at(port, &["port"]) {
                 Some(number) => number.to_string(),
@@ -50,7 +50,7 @@ impl Rules for EndpointSlice {
             })
             .collect();
 
-        let endpoints = meta::list_at(obj, &["endpoints"]).iter();
+        let endpoints = meta::list_at(object, &["endpoints"]).iter();
         let addresses: Vec<String> = endpoints
             .flat_map(|endpoint| meta::list_at(endpoint, &["addresses"]))
             .filter_map(Value::as_str)
@@ -58,17 +58,17 @@ impl Rules for EndpointSlice {
             .collect();
 
         vec![
-            text(obj, &["addressType"]),
+            text(object, &["addressType"]),
             first_three(&ports, UNSET).into(),
             first_three(&addresses, UNSET).into(),
-            age(obj, now),
+            age(object, now),
         ]
     }
 
     /// Endpoints that did not change are not validated again, as upstream.
-    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+    fn validate_change_last(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         if new.get("endpoints") == old.get("endpoints") {
-            errs.retain(|error| !error.field.starts_with("endpoints"));
+            errors.retain(|error| !error.field.starts_with("endpoints"));
         }
     }
 }

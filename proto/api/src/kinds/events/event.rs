@@ -17,12 +17,12 @@ impl Rules for Event {
         true
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::events::create(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::events::create(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::events::update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::events::update(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

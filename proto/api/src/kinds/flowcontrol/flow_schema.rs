@@ -23,12 +23,12 @@ impl Rules for FlowSchema {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::fairness::flow_schema(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::fairness::flow_schema(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::fairness::conditions(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::fairness::conditions(errors, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -41,14 +41,14 @@ impl Rules for FlowSchema {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let dangling =
-            meta::list_at(obj, &["status", "conditions"]).iter().find(|condition| condition["type"] == "Dangling");
+            meta::list_at(object, &["status", "conditions"]).iter().find(|condition| condition["type"] == "Dangling");
         vec![
-            text(obj, &["spec", "priorityLevelConfiguration", "name"]),
-            meta::i64_at(obj, &["spec", "matchingPrecedence"]).unwrap_or(0).to_string().into(),
-            text_or(obj, &["spec", "distinguisherMethod", "type"], NONE),
-            age(obj, now),
+            text(object, &["spec", "priorityLevelConfiguration", "name"]),
+            meta::i64_at(object, &["spec", "matchingPrecedence"]).unwrap_or(0).to_string().into(),
+            text_or(object, &["spec", "distinguisherMethod", "type"], NONE),
+            age(object, now),
             dangling.map_or("?", |condition| meta::str_at(condition, &["status"])).into(),
         ]
     }

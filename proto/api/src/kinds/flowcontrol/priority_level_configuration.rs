@@ -31,12 +31,12 @@ impl Rules for PriorityLevelConfiguration {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::fairness::level(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::fairness::level(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::fairness::conditions(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::fairness::conditions(errors, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -50,16 +50,16 @@ impl Rules for PriorityLevelConfiguration {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let number = |path: &[&str]| meta::i64_at(obj, path).map_or(NONE.to_owned(), |number| number.to_string());
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let number = |path: &[&str]| meta::i64_at(object, path).map_or(NONE.to_owned(), |number| number.to_string());
         let queuing = |key: &str| number(&["spec", "limited", "limitResponse", "queuing", key]);
         vec![
-            text(obj, &["spec", "type"]),
+            text(object, &["spec", "type"]),
             number(&["spec", "limited", "nominalConcurrencyShares"]).into(),
             queuing("queues").into(),
             queuing("handSize").into(),
             queuing("queueLengthLimit").into(),
-            age(obj, now),
+            age(object, now),
         ]
     }
 

@@ -14,12 +14,12 @@ impl Rules for Ingress {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::ingress(errs, object, false);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::ingress(errors, object, false);
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::ingress(errs, object, true);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::ingress(errors, object, true);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -32,21 +32,22 @@ impl Rules for Ingress {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let hosts: Vec<String> = meta::list_at(obj, &["spec", "rules"])
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let hosts: Vec<String> = meta::list_at(object, &["spec", "rules"])
             .iter()
             .map(|rule| meta::str_at(rule, &["host"]).to_string())
             .filter(|host| !host.is_empty())
             .collect();
-        let addresses = meta::list_at(obj, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
+        let addresses = meta::list_at(object, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
         let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
-        let tls = !meta::list_at(obj, &["spec", "tls"]).is_empty();
+        let tls = !meta::list_at(object, &["spec", "tls"]).is_empty();
+
         vec![
-            text_or(obj, &["spec", "ingressClassName"], NONE),
+            text_or(object, &["spec", "ingressClassName"], NONE),
             first_three(&hosts, "*").into(),
             addresses.join(",").into(),
             if tls { "80, 443" } else { "80" }.into(),
-            age(obj, now),
+            age(object, now),
         ]
     }
 
@@ -59,7 +60,7 @@ impl Rules for Ingress {
         }
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::networking::ingress_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::networking::ingress_status(errors, new);
     }
 }

@@ -18,12 +18,12 @@ impl Rules for IngressClass {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::ingress_class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::ingress_class(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::networking::ingress_class_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::networking::ingress_class_update(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -34,8 +34,8 @@ impl Rules for IngressClass {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let parameters = match meta::at(obj, &["spec", "parameters"]) {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let parameters = match meta::at(object, &["spec", "parameters"]) {
             Some(parameters) if parameters.is_object() => {
                 let group = meta::str_at(parameters, &["apiGroup"]);
                 let dot = if group.is_empty() { "" } else { "." };
@@ -43,6 +43,6 @@ impl Rules for IngressClass {
             }
             _ => NONE.into(),
         };
-        vec![text(obj, &["spec", "controller"]), parameters.into(), age(obj, now)]
+        vec![text(object, &["spec", "controller"]), parameters.into(), age(object, now)]
     }
 }

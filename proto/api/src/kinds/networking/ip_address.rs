@@ -25,24 +25,24 @@ impl Rules for IpAddress {
         canonical
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::parent_reference(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::parent_reference(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::networking::parent_reference_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::networking::parent_reference_update(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("ParentRef", "string", 0, "Object that owns the address"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let part = |key: &str| meta::str_at(obj, &["spec", "parentRef", key]);
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let part = |key: &str| meta::str_at(object, &["spec", "parentRef", key]);
         let group = if part("group").is_empty() { String::new() } else { format!(".{}", part("group")) };
         let named = [part("namespace"), part("name")].into_iter().filter(|part| !part.is_empty());
         let parent = std::iter::once(format!("{}{group}", part("resource"))).chain(named.map(String::from));
         let parent = if part("name").is_empty() { NONE.into() } else { parent.collect::<Vec<_>>().join("/") };
-        vec![parent.into(), age(obj, now)]
+        vec![parent.into(), age(object, now)]
     }
 }

@@ -24,15 +24,15 @@ impl Rules for NetworkPolicy {
         Generation::Of(&["spec"])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::network_policy(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::network_policy(errors, object);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Pod-Selector", "string", 0, "Pods that the policy applies to"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![selector(obj, &["spec", "podSelector"]), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![selector(object, &["spec", "podSelector"]), age(object, now)]
     }
 }

@@ -12,21 +12,21 @@ pub(super) fn kind() -> Kind {
 struct ServiceCidr;
 
 impl Rules for ServiceCidr {
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::networking::service_ranges(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::networking::service_ranges(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::networking::service_ranges_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::networking::service_ranges_update(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("CIDRs", "string", 0, "IP ranges, one per IP family"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let ranges = meta::list_at(obj, &["spec", "cidrs"]).iter().filter_map(Value::as_str).map(String::from);
-        vec![joined(ranges).into(), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let ranges = meta::list_at(object, &["spec", "cidrs"]).iter().filter_map(Value::as_str).map(String::from);
+        vec![joined(ranges).into(), age(object, now)]
     }
 
     fn revalidates_metadata(&self) -> bool {

@@ -17,20 +17,20 @@ impl Rules for RuntimeClass {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        runtime_class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        runtime_class(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        check::immutable(errs, new, old, "handler", &check::Path::new(""));
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        check::immutable(errors, new, old, "handler", &check::Path::new(""));
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(&[("Handler", "string", 0, "Name of the runtime handler"), AGE])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![text(obj, &["handler"]), age(obj, now)]
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![text(object, &["handler"]), age(object, now)]
     }
 
     fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
@@ -45,20 +45,22 @@ impl Rules for RuntimeClass {
     }
 }
 
-fn runtime_class(errs: &mut Vec<FieldError>, obj: &Value) {
-    let handler = check::text(obj, "handler");
-    invalid_all(errs, &Path::new("handler"), handler, names::dns1123_label(handler));
-    if let Some(scheduling) = some(obj, "scheduling") {
+fn runtime_class(errors: &mut Vec<FieldError>, object: &Value) {
+    let handler = check::text(object, "handler");
+    invalid_all(errors, &Path::new("handler"), handler, names::dns1123_label(handler));
+
+    if let Some(scheduling) = some(object, "scheduling") {
         let path = Path::new("scheduling");
-        metadata::labels(errs, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
+        metadata::labels(errors, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
         // Upstream repeats the field name in this path.
-        validate::pod::tolerations(errs, list(scheduling, "tolerations"), &path.child("tolerations.tolerations"));
+        validate::pod::tolerations(errors, list(scheduling, "tolerations"), &path.child("tolerations.tolerations"));
         let mut seen = HashSet::new();
-        for (toleration, at) in indexed(scheduling, "tolerations", &path) {
+        for (toleration, toleration_path) in indexed(scheduling, "tolerations", &path) {
             if !seen.insert(["key", "operator", "value", "effect"].map(|key| check::text(toleration, key))) {
-                errs.push(FieldError::duplicate(at, toleration.clone()));
+                errors.push(FieldError::duplicate(toleration_path, toleration.clone()));
             }
         }
     }
-    validate::pod::resources::overhead(errs, field(field(obj, "overhead"), "podFixed"), &Path::new("overhead"));
+
+    validate::pod::resources::overhead(errors, field(field(object, "overhead"), "podFixed"), &Path::new("overhead"));
 }

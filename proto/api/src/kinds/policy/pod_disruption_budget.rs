@@ -17,12 +17,12 @@ impl Rules for PodDisruptionBudget {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::policy::disruption_budget(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::policy::disruption_budget(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::policy::disruption_budget_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::policy::disruption_budget_status(errors, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -34,12 +34,12 @@ impl Rules for PodDisruptionBudget {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![
-            int_or_string(obj, &["spec", "minAvailable"], "N/A"),
-            int_or_string(obj, &["spec", "maxUnavailable"], "N/A"),
-            number(obj, &["status", "disruptionsAllowed"]).into(),
-            age(obj, now),
+            int_or_string(object, &["spec", "minAvailable"], "N/A"),
+            int_or_string(object, &["spec", "maxUnavailable"], "N/A"),
+            number(object, &["status", "disruptionsAllowed"]).into(),
+            age(object, now),
         ]
     }
 

@@ -18,7 +18,7 @@ impl Rules for ClusterRole {
         metadata::segment
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::rbac::role(errs, object, false);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::rbac::role(errors, object, false);
     }
 }

@@ -17,7 +17,7 @@ impl Rules for Role {
         metadata::segment
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::rbac::role(errs, object, true);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::rbac::role(errors, object, true);
     }
 }

@@ -23,19 +23,19 @@ impl Rules for RoleBinding {
         metadata::segment
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::rbac::binding(errs, object, true);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::rbac::binding(errors, object, true);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::rbac::binding_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::rbac::binding_update(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
         columns_from_specs(table::rbac::BINDING)
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        table::rbac::binding(obj, now)
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        table::rbac::binding(object, now)
     }
 }

@@ -9,8 +9,8 @@ pub(super) fn kind() -> Kind {
 struct DeviceClass;
 
 impl Rules for DeviceClass {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::devices::class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::devices::class(errors, object);
     }
 
     fn generation(&self) -> Generation {

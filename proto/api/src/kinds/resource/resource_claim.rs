@@ -15,12 +15,12 @@ impl Rules for ResourceClaim {
         with(map, "spec", defaults::devices::claim);
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::devices::claim(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::devices::claim(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::same_spec(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::same_spec(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -31,8 +31,8 @@ impl Rules for ResourceClaim {
         vec![state(object).into(), age(object, now)]
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::devices::claim_status(errs, new, old);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::devices::claim_status(errors, new, old);
     }
 
     fn usage(&self, object: &Value, used: &mut Usage) {
@@ -46,6 +46,7 @@ impl Rules for ResourceClaim {
     /// Also removes the status of deallocated devices: the client that deallocates them may not know that field.
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_user_metadata(new, old);
+
         let before = allocated(old);
         let after = allocated(new);
         let mut devices = meta::list_at(new, &["status", "devices"]).to_vec();

@@ -14,12 +14,12 @@ impl Rules for ResourceClaimTemplate {
         with(map, "spec", |spec| with(spec, "spec", defaults::devices::claim));
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::devices::template(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::devices::template(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::same_spec(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::same_spec(errors, new, old);
     }
 
     fn is_returned_by_deletion(&self) -> bool {

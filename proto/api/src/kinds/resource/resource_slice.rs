@@ -9,12 +9,12 @@ pub(super) fn kind() -> Kind {
 struct ResourceSlice;
 
 impl Rules for ResourceSlice {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::device_slices::slice(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::device_slices::slice(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::device_slices::slice_change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::device_slices::slice_change(errors, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -25,16 +25,16 @@ impl Rules for PriorityClass {
         Generation::Of(&[])
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        priority_class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        priority_class(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         if int(new, "value") != int(old, "value") {
-            errs.push(FieldError::forbidden("value", "may not be changed in an update."));
+            errors.push(FieldError::forbidden("value", "may not be changed in an update."));
         }
         if some(new, "preemptionPolicy") != some(old, "preemptionPolicy") {
-            errs.push(FieldError::invalid("preemptionPolicy", shown(new, "preemptionPolicy"), IMMUTABLE));
+            errors.push(FieldError::invalid("preemptionPolicy", shown(new, "preemptionPolicy"), IMMUTABLE));
         }
     }
 
@@ -47,19 +47,19 @@ impl Rules for PriorityClass {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![
-            number(obj, &["value"]).into(),
-            meta::bool_at(obj, &["globalDefault"]).into(),
-            age(obj, now),
-            text(obj, &["preemptionPolicy"]),
+            number(object, &["value"]).into(),
+            meta::bool_at(object, &["globalDefault"]).into(),
+            age(object, now),
+            text(object, &["preemptionPolicy"]),
         ]
     }
 }
 
-fn priority_class(errs: &mut Vec<FieldError>, obj: &Value) {
-    let name = meta::name(obj);
-    let value = int(obj, "value").unwrap_or(0);
+fn priority_class(errors: &mut Vec<FieldError>, object: &Value) {
+    let name = meta::name(object);
+    let value = int(object, "value").unwrap_or(0);
     let is_system_class =
         matches!((name, value), ("system-cluster-critical", 2_000_000_000) | ("system-node-critical", 2_000_001_000));
 
@@ -68,13 +68,13 @@ fn priority_class(errs: &mut Vec<FieldError>, obj: &Value) {
             let detail = format!(
                 "priority class names with 'system-' prefix are reserved for system use only. error: {name} is not a known system priority class"
             );
-            errs.push(FieldError::forbidden("metadata.name", detail));
+            errors.push(FieldError::forbidden("metadata.name", detail));
         }
     } else if value > PRIORITY_MAX {
         let detail = format!("maximum allowed value of a user defined priority is {PRIORITY_MAX}");
-        errs.push(FieldError::forbidden("value", detail));
+        errors.push(FieldError::forbidden("value", detail));
     }
-    if some(obj, "preemptionPolicy").is_some() {
-        one_of(errs, obj, "preemptionPolicy", &Path::new(""), &["PreemptLowerPriority", "Never"]);
+    if some(object, "preemptionPolicy").is_some() {
+        one_of(errors, object, "preemptionPolicy", &Path::new(""), &["PreemptLowerPriority", "Never"]);
     }
 }

@@ -14,12 +14,12 @@ impl Rules for CSIDriver {
         false
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::drivers::driver(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::drivers::driver(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::driver_change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::driver_change(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {

@@ -9,12 +9,12 @@ pub(super) fn kind() -> Kind {
 struct CSINode;
 
 impl Rules for CSINode {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::drivers::node(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::drivers::node(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::node_change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::node_change(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {

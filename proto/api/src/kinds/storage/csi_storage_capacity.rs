@@ -9,12 +9,12 @@ pub(super) fn kind() -> Kind {
 struct CSIStorageCapacity;
 
 impl Rules for CSIStorageCapacity {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::drivers::capacity(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::drivers::capacity(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::capacity_change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::capacity_change(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {

@@ -15,12 +15,12 @@ impl Rules for StorageClass {
         or(map, "volumeBindingMode", "Immediate");
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::storage::storage_class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::storage::storage_class(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::storage::storage_class_update(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::storage::storage_class_update(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -33,13 +33,13 @@ impl Rules for StorageClass {
         ])
     }
 
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![
-            text(obj, &["provisioner"]),
-            text_or(obj, &["reclaimPolicy"], "Delete"),
-            text_or(obj, &["volumeBindingMode"], "Immediate"),
-            meta::bool_at(obj, &["allowVolumeExpansion"]).into(),
-            age(obj, now),
+            text(object, &["provisioner"]),
+            text_or(object, &["reclaimPolicy"], "Delete"),
+            text_or(object, &["volumeBindingMode"], "Immediate"),
+            meta::bool_at(object, &["allowVolumeExpansion"]).into(),
+            age(object, now),
         ]
     }
 

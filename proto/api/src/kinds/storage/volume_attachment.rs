@@ -9,12 +9,12 @@ pub(super) fn kind() -> Kind {
 struct VolumeAttachment;
 
 impl Rules for VolumeAttachment {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::drivers::attachment(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::drivers::attachment(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::same_spec(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::same_spec(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -37,14 +37,14 @@ impl Rules for VolumeAttachment {
         ]
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        self.validate(errs, object);
-        validate::drivers::attachment_names(errs, object);
+    fn validate_new(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        self.validate(errors, object);
+        validate::drivers::attachment_names(errors, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        metadata::revalidate(errs, new, self.name_rule());
-        validate::drivers::attachment_status(errs, new);
+    fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        metadata::revalidate(errors, new, self.name_rule());
+        validate::drivers::attachment_status(errors, new);
     }
 
     fn is_returned_by_deletion(&self) -> bool {

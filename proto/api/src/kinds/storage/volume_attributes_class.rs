@@ -9,12 +9,12 @@ pub(super) fn kind() -> Kind {
 struct VolumeAttributesClass;
 
 impl Rules for VolumeAttributesClass {
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::drivers::attributes_class(errs, object);
+    fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
+        validate::drivers::attributes_class(errors, object);
     }
 
-    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::drivers::attributes_class_change(errs, new, old);
+    fn validate_change(&self, errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::drivers::attributes_class_change(errors, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {

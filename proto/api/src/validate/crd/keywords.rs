@@ -30,94 +30,95 @@ pub(super) fn is_set(schema: &Value, key: &str) -> bool {
 }
 
 /// Validates a schema recursively. Returns whether it is well-formed enough for the structural checks.
-pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize) -> bool {
+pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path, depth: usize) -> bool {
     if depth > DEPTH_MAX {
         let detail = format!("schemas are nested more than {DEPTH_MAX} levels deep");
-        errs.push(FieldError::invalid_without_value(path, detail));
+        errors.push(FieldError::invalid_without_value(path, detail));
         return false;
     }
 
-    let mut is_readable = check_supported(errs, schema, path);
+    let mut is_readable = check_supported(errors, schema, path);
     if !text(schema, "type").is_empty() {
-        one_of(errs, schema, "type", path, &TYPES);
+        one_of(errors, schema, "type", path, &TYPES);
     }
     if flag(schema, "uniqueItems") {
         let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        errs.push(FieldError::forbidden(path.child("uniqueItems"), detail));
+        errors.push(FieldError::forbidden(path.child("uniqueItems"), detail));
     }
     if let Some(pattern) = some(schema, "pattern").and_then(Value::as_str)
         && let Some(error) = Pattern::new(pattern).problem()
     {
         let detail = format!("must be a valid regular expression, but isn't: {error}");
-        errs.push(FieldError::invalid(path.child("pattern"), pattern, detail));
+        errors.push(FieldError::invalid(path.child("pattern"), pattern, detail));
     }
 
-    additional_properties(errs, schema, path);
-    topology(errs, schema, path);
+    additional_properties(errors, schema, path);
+    topology(errors, schema, path);
 
     for key in ["items", "additionalProperties", "not"] {
         if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
-            is_readable &= check(errs, inner, &path.child(key), depth + 1);
+            is_readable &= check(errors, inner, &path.child(key), depth + 1);
         }
     }
     for (name, inner) in entries(schema, "properties") {
-        is_readable &= check(errs, inner, &path.child("properties").key(name), depth + 1);
+        is_readable &= check(errors, inner, &path.child("properties").key(name), depth + 1);
     }
-    for (inner, at) in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path)) {
-        is_readable &= check(errs, inner, &at, depth + 1);
+    for (inner, inner_path) in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path)) {
+        is_readable &= check(errors, inner, &inner_path, depth + 1);
     }
     is_readable
 }
 
 /// Reports JSON Schema features that CRDs do not support. Returns true if there are none.
-fn check_supported(errs: &mut Errors, schema: &Value, path: &Path) -> bool {
-    let before = errs.len();
+fn check_supported(errors: &mut Errors, schema: &Value, path: &Path) -> bool {
+    let before = errors.len();
     for key in ["id", "$ref", "definitions", "dependencies", "patternProperties", "additionalItems"] {
         if is_set(schema, key) {
-            errs.push(FieldError::forbidden(path.child(key), format!("{key} is not supported")));
+            errors.push(FieldError::forbidden(path.child(key), format!("{key} is not supported")));
         }
     }
     if some(schema, "items").is_some_and(|items| !items.is_object()) {
-        errs.push(FieldError::forbidden(path.child("items"), "items must be a schema object and not an array"));
+        errors.push(FieldError::forbidden(path.child("items"), "items must be a schema object and not an array"));
     }
     if some(schema, PRESERVE).is_some_and(|value| *value == false) {
-        errs.push(FieldError::invalid(path.child(PRESERVE), false, "must be true or undefined"));
+        errors.push(FieldError::invalid(path.child(PRESERVE), false, "must be true or undefined"));
     }
-    errs.len() == before
+
+    errors.len() == before
 }
 
-fn additional_properties(errs: &mut Errors, schema: &Value, path: &Path) {
+fn additional_properties(errors: &mut Errors, schema: &Value, path: &Path) {
     let detail = match some(schema, "additionalProperties") {
         Some(Value::Bool(false)) => "additionalProperties cannot be set to false",
         Some(other) if !other.is_boolean() && !other.is_object() => "must be a schema or true",
         Some(_) if is_set(schema, "properties") => "additionalProperties and properties are mutual exclusive",
         _ => return,
     };
-    errs.push(FieldError::forbidden(path.child("additionalProperties"), detail));
+    errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
 }
 
 /// Validates the list and map merge keywords.
-fn topology(errs: &mut Errors, schema: &Value, path: &Path) {
+fn topology(errors: &mut Errors, schema: &Value, path: &Path) {
     for (key, kind, values) in
         [(MAP_TYPE, "object", &["atomic", "granular"][..]), (LIST_TYPE, "array", &["atomic", "map", "set"])]
     {
         if some(schema, key).is_some() && text(schema, "type") != kind {
             let detail = format!("must be {kind} if {key} is specified");
-            errs.push(FieldError::invalid(path.child("type"), text(schema, "type"), detail));
+            errors.push(FieldError::invalid(path.child("type"), text(schema, "type"), detail));
         }
-        one_of_if_set(errs, schema, key, path, values);
+        one_of_if_set(errors, schema, key, path, values);
     }
 
     let list_type = text(schema, LIST_TYPE);
     let items = field(schema, "items");
-    let at = path.child("items");
+    let items_path = path.child("items");
     if list_type != "map" && is_set(schema, MAP_KEYS) {
         let detail = format!("must be map if {MAP_KEYS} is non-empty");
-        errs.push(FieldError::invalid(path.child(LIST_TYPE), list_type, detail));
+        errors.push(FieldError::invalid(path.child(LIST_TYPE), list_type, detail));
     }
     if matches!(list_type, "set" | "map") && flag(items, "nullable") {
         let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
-        errs.push(FieldError::forbidden(at.child("nullable"), detail));
+        errors.push(FieldError::forbidden(items_path.child("nullable"), detail));
     }
 
     // Lists are atomic by default, but objects are not.
@@ -129,27 +130,27 @@ fn topology(errs: &mut Errors, schema: &Value, path: &Path) {
     match (list_type, granular) {
         ("set", Some(key)) => {
             let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
-            errs.push(FieldError::invalid(at.child(key), shown(items, LIST_TYPE), detail));
+            errors.push(FieldError::invalid(items_path.child(key), shown(items, LIST_TYPE), detail));
         }
-        ("map", _) => map_keys(errs, schema, path),
+        ("map", _) => map_keys(errors, schema, path),
         _ => {}
     }
 }
 
 /// The items of a map list must be objects whose keys are scalars that are always present.
-fn map_keys(errs: &mut Errors, schema: &Value, path: &Path) {
+fn map_keys(errors: &mut Errors, schema: &Value, path: &Path) {
     if !is_set(schema, MAP_KEYS) {
-        errs.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
+        errors.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
     }
 
-    let at = path.child("items");
+    let items_path = path.child("items");
     let Some(items) = some(schema, "items") else {
-        return errs.push(FieldError::required(at, format!("must have a schema if {LIST_TYPE} is map")));
+        return errors.push(FieldError::required(items_path, format!("must have a schema if {LIST_TYPE} is map")));
     };
     let is_object = text(items, "type") == "object";
     if !is_object {
         let detail = format!("must be object if parent array's {LIST_TYPE} is map");
-        errs.push(FieldError::invalid(at.child("type"), text(items, "type"), detail));
+        errors.push(FieldError::invalid(items_path.child("type"), text(items, "type"), detail));
     }
 
     let mandatory: HashSet<&str> = strings(items, "required").collect();
@@ -158,34 +159,34 @@ fn map_keys(errs: &mut Errors, schema: &Value, path: &Path) {
         let property = some(field(items, "properties"), key);
         if is_object && (property.is_none() || !seen.insert(key)) {
             let detail = "entries must all be names of item properties, each once";
-            errs.push(FieldError::invalid(path.child(MAP_KEYS), key, detail));
+            errors.push(FieldError::invalid(path.child(MAP_KEYS), key, detail));
         }
 
         let Some(property) = property else { continue };
-        let at = at.child("properties").key(key);
+        let key_path = items_path.child("properties").key(key);
         let prefix = format!("this property is in {MAP_KEYS}, so it");
         if is_object && matches!(text(property, "type"), "array" | "object") {
             let detail = format!("{prefix} must be a scalar");
-            errs.push(FieldError::invalid(at.child("type"), text(property, "type"), detail));
+            errors.push(FieldError::invalid(key_path.child("type"), text(property, "type"), detail));
         }
         if !mandatory.contains(key) && some(property, "default").is_none() {
             let detail = format!("{prefix} must have a default or be a required property");
-            errs.push(FieldError::required(at.child("default"), detail));
+            errors.push(FieldError::required(key_path.child("default"), detail));
         }
         if flag(property, "nullable") {
-            errs.push(FieldError::forbidden(at.child("nullable"), format!("{prefix} cannot be nullable")));
+            errors.push(FieldError::forbidden(key_path.child("nullable"), format!("{prefix} cannot be nullable")));
         }
     }
 }
 
 /// With the status subresource, spec and status are validated separately, so the root must not relate them through a
 /// composition.
-pub(super) fn root_with_status(errs: &mut Errors, schema: &Value, path: &Path) {
+pub(super) fn root_with_status(errors: &mut Errors, schema: &Value, path: &Path) {
     const ALLOWED: &str = "description type format title maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern maxItems \
         minItems uniqueItems multipleOf required items properties externalDocs example x-kubernetes-preserve-unknown-fields x-kubernetes-validations";
     let mut keys = schema.as_object().into_iter().flat_map(|keywords| keywords.keys());
     if let Some(key) = keys.find(|key| is_set(schema, key) && !ALLOWED.split(' ').any(|allowed| allowed == *key)) {
         let detail = format!("{key} is not allowed at the root of the schema if the status subresource is enabled");
-        errs.push(FieldError::invalid_without_value(path, detail));
+        errors.push(FieldError::invalid_without_value(path, detail));
     }
 }

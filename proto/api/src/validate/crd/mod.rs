@@ -22,82 +22,91 @@ use std::collections::HashSet;
 const SELECTABLE_MAX: usize = 8;
 
 /// The name must be `plural.group`.
-pub(crate) fn name(errs: &mut Errors, object: &Value) {
-    let expect =
+pub(crate) fn name(errors: &mut Errors, object: &Value) {
+    let expected =
         format!("{}.{}", meta::str_at(object, &["spec", "names", "plural"]), meta::str_at(object, &["spec", "group"]));
-    if meta::name(object) != expect {
+    if meta::name(object) != expected {
         let detail = "must be spec.names.plural+\".\"+spec.group";
-        errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
+        errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
-    metadata::fixed_prefix(errs, object, &expect);
+    metadata::fixed_prefix(errors, object, &expected);
+
     let path = Path::new("metadata").child("annotations").key(approval::ANNOTATION);
     match Approval::of(object) {
-        Some(missing @ Approval::Missing) => errs.push(FieldError::required(path, missing.message(object))),
+        Some(missing @ Approval::Missing) => errors.push(FieldError::required(path, missing.message(object))),
         Some(invalid @ Approval::Invalid) => {
             let annotation = meta::annotation(object, approval::ANNOTATION).unwrap_or_default();
-            errs.push(FieldError::invalid(path, annotation, invalid.message(object)));
+            errors.push(FieldError::invalid(path, annotation, invalid.message(object)));
         }
         _ => {}
     }
 }
 
-pub(crate) fn spec(errs: &mut Errors, object: &Value) {
+pub(crate) fn spec(errors: &mut Errors, object: &Value) {
     let spec = shown(object, "spec");
     let path = Path::new("spec");
-    group(errs, text(&spec, "group"), &path.child("group"));
-    required_one_of(errs, &spec, "scope", &path, &["Cluster", "Namespaced"]);
+    group(errors, text(&spec, "group"), &path.child("group"));
+    required_one_of(errors, &spec, "scope", &path, &["Cluster", "Namespaced"]);
 
     let versions = list(&spec, "versions");
     for (i, version) in versions.iter().enumerate() {
-        let at = path.child("versions").index(i);
+        let version_path = path.child("versions").index(i);
         if meta::at(version, &["schema", "openAPIV3Schema"]).is_none_or(Value::is_null) {
-            errs.push(FieldError::required(at.child("schema").child("openAPIV3Schema"), "schemas are required"));
+            errors.push(FieldError::required(
+                version_path.child("schema").child("openAPIV3Schema"),
+                "schemas are required",
+            ));
         }
     }
     for (i, version) in versions.iter().enumerate() {
-        self::version(errs, version, &path.child("versions").index(i));
+        self::version(errors, version, &path.child("versions").index(i));
     }
     let first_version = json!({"version": versions.first().map(|first| field(first, "name"))});
-    formatted_or_empty(errs, &first_version, "version", &path, names::dns1035_label);
+    formatted_or_empty(errors, &first_version, "version", &path, names::dns1035_label);
 
-    for (version, at) in versions_with_paths(versions, "subresources") {
+    for (version, version_path) in versions_with_paths(versions, "subresources") {
         if let Some(scale) = some(field(version, "subresources"), "scale") {
-            scale_paths(errs, scale, &at.child("subresources.scale"));
+            scale_paths(errors, scale, &version_path.child("subresources.scale"));
         }
     }
-    for (version, at) in versions_with_paths(versions, "additionalPrinterColumns") {
-        for (definition, at) in indexed(version, "additionalPrinterColumns", &at) {
-            column(errs, definition, &at);
+    for (version, version_path) in versions_with_paths(versions, "additionalPrinterColumns") {
+        for (definition, definition_path) in indexed(version, "additionalPrinterColumns", &version_path) {
+            column(errors, definition, &definition_path);
         }
     }
-    for (version, at) in versions_with_paths(versions, "selectableFields") {
-        selectable(errs, list(version, "selectableFields"), schema_of(version), &at.child("selectableFields"));
+    for (version, version_path) in versions_with_paths(versions, "selectableFields") {
+        selectable(
+            errors,
+            list(version, "selectableFields"),
+            schema_of(version),
+            &version_path.child("selectableFields"),
+        );
     }
 
     let with_status = || versions.iter().filter(|version| some(field(version, "subresources"), "status").is_some());
-    for (schema, at) in schemas(object) {
-        schema::check(errs, schema, &at);
+    for (schema, schema_path) in schemas(object) {
+        schema::check(errors, schema, &schema_path);
         if with_status().any(|version| schema_of(version) == Some(schema)) {
-            keywords::root_with_status(errs, schema, &at);
+            keywords::root_with_status(errors, schema, &schema_path);
         }
     }
     if flag(&spec, "preserveUnknownFields") {
         let detail =
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errs.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
+        errors.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
     }
 
     let names: HashSet<&str> = versions.iter().map(|version| text(version, "name")).collect();
     if names.len() < versions.len() {
-        errs.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
+        errors.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
     }
     if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
         let detail = "must have exactly one version marked as storage version";
-        errs.push(FieldError::invalid_without_value(path.child("versions"), detail));
+        errors.push(FieldError::invalid_without_value(path.child("versions"), detail));
     }
 
-    kind_names(errs, &shown(&spec, "names"), &path.child("names"));
-    conversion(errs, &shown(&spec, "conversion"), &path.child("conversion"));
+    kind_names(errors, &shown(&spec, "names"), &path.child("names"));
+    conversion(errors, &shown(&spec, "conversion"), &path.child("conversion"));
 }
 
 fn schema_of(version: &Value) -> Option<&Value> {
@@ -121,62 +130,64 @@ fn schemas(object: &Value) -> Vec<(&Value, Path)> {
     let versions = meta::list_at(object, &["spec", "versions"]);
     let spec = Path::new("spec");
     let schema = schema_of;
-    let at = |place: Path| place.child("openAPIV3Schema");
+    let schema_path = |parent: Path| parent.child("openAPIV3Schema");
+
     match versions.first().and_then(schema) {
         Some(shared) if versions.iter().all(|version| schema(version) == Some(shared)) => {
-            vec![(shared, at(spec.child("validation")))]
+            vec![(shared, schema_path(spec.child("validation")))]
         }
         _ => {
-            let place = |i: usize| at(spec.child("versions").index(i).child("schema"));
-            versions.iter().enumerate().filter_map(|(i, version)| Some((schema(version)?, place(i)))).collect()
+            let version_path = |i: usize| schema_path(spec.child("versions").index(i).child("schema"));
+            versions.iter().enumerate().filter_map(|(i, version)| Some((schema(version)?, version_path(i)))).collect()
         }
     }
 }
 
-/// Validates the CEL rules of a CRD's schemas. Schemas that already have errors in `errs` are skipped.
+/// Validates the CEL rules of a CRD's schemas. Schemas that already have errors in `errors` are skipped.
 ///
 /// Unchanged schemas are also skipped, so that rules accepted by another server version remain valid.
-pub(crate) fn rules(errs: &mut Errors, object: &Value, old: Option<&Value>) {
+pub(crate) fn rules(errors: &mut Errors, object: &Value, old: Option<&Value>) {
     let old: Vec<&Value> = old.map(schemas).unwrap_or_default().into_iter().map(|(schema, _)| schema).collect();
-    let is_wrong = |at: &Path| errs.iter().any(|error| error.field.starts_with(&String::from(at)));
-    let new = schemas(object).into_iter().filter(|(schema, at)| !old.contains(schema) && !is_wrong(at));
+    let is_wrong = |schema_path: &Path| errors.iter().any(|error| error.field.starts_with(&String::from(schema_path)));
+    let new =
+        schemas(object).into_iter().filter(|(schema, schema_path)| !old.contains(schema) && !is_wrong(schema_path));
     let new: Vec<_> = new.collect();
-    rules::check(errs, &new);
+    rules::check(errors, &new);
 }
 
-fn group(errs: &mut Errors, group: &str, path: &Path) {
+fn group(errors: &mut Errors, group: &str, path: &Path) {
     if group.is_empty() {
-        errs.push(FieldError::required(path, ""));
+        errors.push(FieldError::required(path, ""));
     } else if let problems = names::dns1123_subdomain(group)
         && !problems.is_empty()
     {
-        errs.push(FieldError::invalid(path, group, problems.join(",")));
+        errors.push(FieldError::invalid(path, group, problems.join(",")));
     } else if !group.contains('.') {
-        errs.push(FieldError::invalid(path, group, "should be a domain with at least one dot"));
+        errors.push(FieldError::invalid(path, group, "should be a domain with at least one dot"));
     }
 }
 
-fn version(errs: &mut Errors, version: &Value, path: &Path) {
+fn version(errors: &mut Errors, version: &Value, path: &Path) {
     let name = text(version, "name");
     let problems = names::dns1035_label(name);
     if !problems.is_empty() {
-        errs.push(FieldError::invalid(path.child("name"), name, problems.join(",")));
+        errors.push(FieldError::invalid(path.child("name"), name, problems.join(",")));
     }
 
     if some(version, "deprecationWarning").is_some() && !flag(version, "deprecated") {
         let detail = "can only be set for deprecated versions";
-        errs.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
+        errors.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
     }
     let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
     if let Some(warning) = warning.filter(|text| text.is_empty() || text.len() > 256 || text.contains(char::is_control))
     {
         let detail = "must be 1 to 256 bytes of printable characters";
-        errs.push(FieldError::invalid(path.child("deprecationWarning"), warning, detail));
+        errors.push(FieldError::invalid(path.child("deprecationWarning"), warning, detail));
     }
 }
 
 /// Validates a field path that must start with one of `roots`.
-fn field_path(errs: &mut Errors, object: &Value, key: &str, roots: &[&str], at: &Path) {
+fn field_path(errors: &mut Errors, object: &Value, key: &str, roots: &[&str], object_path: &Path) {
     let path = text(object, key);
     let fields = JsonPath::parse(path).ok().and_then(|parsed| parsed.fields().map(|fields| fields.join(".")));
     let problem = match fields {
@@ -188,61 +199,62 @@ fn field_path(errs: &mut Errors, object: &Value, key: &str, roots: &[&str], at: 
         }
         Some(_) => return,
     };
-    errs.push(FieldError::invalid(at.child(key), path, problem));
+
+    errors.push(FieldError::invalid(object_path.child(key), path, problem));
 }
 
-fn scale_paths(errs: &mut Errors, scale: &Value, path: &Path) {
+fn scale_paths(errors: &mut Errors, scale: &Value, path: &Path) {
     for (key, roots) in [("specReplicasPath", &[".spec."][..]), ("statusReplicasPath", &[".status."])] {
         if text(scale, key).is_empty() {
-            errs.push(FieldError::required(path.child(key), ""));
+            errors.push(FieldError::required(path.child(key), ""));
         } else {
-            field_path(errs, scale, key, roots, path);
+            field_path(errors, scale, key, roots, path);
         }
     }
     if !text(scale, "labelSelectorPath").is_empty() {
-        field_path(errs, scale, "labelSelectorPath", &[".spec.", ".status."], path);
+        field_path(errors, scale, "labelSelectorPath", &[".spec.", ".status."], path);
     }
 }
 
-fn column(errs: &mut Errors, column: &Value, path: &Path) {
+fn column(errors: &mut Errors, column: &Value, path: &Path) {
     if text(column, "name").is_empty() {
-        errs.push(FieldError::required(path.child("name"), ""));
+        errors.push(FieldError::required(path.child("name"), ""));
     }
 
     let types = ["boolean", "date", "integer", "number", "string"];
     if text(column, "type").is_empty() {
         let detail = format!("must be one of {}", types.join(","));
-        errs.push(FieldError::required(path.child("type"), detail));
+        errors.push(FieldError::required(path.child("type"), detail));
     } else if !types.contains(&text(column, "type")) {
         let detail = format!("must be one of {}", types.join(","));
-        errs.push(FieldError::invalid(path.child("type"), text(column, "type"), detail));
+        errors.push(FieldError::invalid(path.child("type"), text(column, "type"), detail));
     }
 
     let formats = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
     if !text(column, "format").is_empty() && !formats.contains(&text(column, "format")) {
         let detail = format!("must be one of {}", formats.join(","));
-        errs.push(FieldError::invalid(path.child("format"), text(column, "format"), detail));
+        errors.push(FieldError::invalid(path.child("format"), text(column, "format"), detail));
     }
 
     let json_path = text(column, "jsonPath");
     if json_path.is_empty() {
-        errs.push(FieldError::required(path.child("JSONPath"), ""));
+        errors.push(FieldError::required(path.child("JSONPath"), ""));
     } else if let Err(error) = JsonPath::parse(json_path) {
-        errs.push(FieldError::invalid(path.child("JSONPath"), json_path, error));
+        errors.push(FieldError::invalid(path.child("JSONPath"), json_path, error));
     }
 }
 
-fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path: &Path) {
+fn selectable(errors: &mut Errors, fields: &[Value], schema: Option<&Value>, path: &Path) {
     if schema.is_none() && !fields.is_empty() {
-        return errs.push(FieldError::invalid(path, "", "may only be set when the version has a schema"));
+        return errors.push(FieldError::invalid(path, "", "may only be set when the version has a schema"));
     }
 
     let mut seen = HashSet::new();
     for (i, field) in fields.iter().enumerate() {
         let json_path = text(field, "jsonPath");
-        let at = path.index(i).child("jsonPath");
+        let selector_path = path.index(i).child("jsonPath");
         if json_path.is_empty() {
-            errs.push(FieldError::required(at, ""));
+            errors.push(FieldError::required(selector_path, ""));
             continue;
         }
 
@@ -254,47 +266,47 @@ fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path:
         let is_scalar = |schema: &Value| matches!(text(schema, "type"), "string" | "integer" | "boolean");
         if names.is_empty() || !found.is_some_and(is_scalar) {
             let detail = "is an invalid path: must be a string, boolean or integer field in the schema";
-            errs.push(FieldError::invalid(at, json_path, detail));
+            errors.push(FieldError::invalid(selector_path, json_path, detail));
         } else if names[0] == "metadata" {
-            errs.push(FieldError::invalid(at, json_path, "must not point to fields in metadata"));
+            errors.push(FieldError::invalid(selector_path, json_path, "must not point to fields in metadata"));
         } else if !seen.insert(json_path) {
-            errs.push(FieldError::duplicate(at, json_path));
+            errors.push(FieldError::duplicate(selector_path, json_path));
         }
     }
 
     if seen.len() > SELECTABLE_MAX {
-        errs.push(FieldError::too_many(path, seen.len(), SELECTABLE_MAX));
+        errors.push(FieldError::too_many(path, seen.len(), SELECTABLE_MAX));
     }
 }
 
-fn kind_names(errs: &mut Errors, names: &Value, path: &Path) {
+fn kind_names(errors: &mut Errors, names: &Value, path: &Path) {
     for key in ["plural", "singular", "kind", "listKind"] {
         if text(names, key).is_empty() {
-            errs.push(FieldError::required(path.child(key), ""));
+            errors.push(FieldError::required(path.child(key), ""));
         }
     }
-    name_formats(errs, names, path);
+    name_formats(errors, names, path);
 }
 
-pub(crate) fn accepted_names(errs: &mut Errors, object: &Value) {
-    name_formats(errs, field(field(object, "status"), "acceptedNames"), &Path::new("status.acceptedNames"));
+pub(crate) fn accepted_names(errors: &mut Errors, object: &Value) {
+    name_formats(errors, field(field(object, "status"), "acceptedNames"), &Path::new("status.acceptedNames"));
 }
 
-fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
-    let label = |errs: &mut Errors, value: &str, lower: &str, at: Path| {
+fn name_formats(errors: &mut Errors, names: &Value, path: &Path) {
+    let label = |errors: &mut Errors, value: &str, lower: &str, name_path: Path| {
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(lower) };
-        invalid_all(errs, &at, value, problems);
+        invalid_all(errors, &name_path, value, problems);
     };
 
     for key in ["plural", "singular"] {
-        label(errs, text(names, key), text(names, key), path.child(key));
+        label(errors, text(names, key), text(names, key), path.child(key));
     }
     for key in ["kind", "listKind"] {
         let value = text(names, key);
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(&value.to_lowercase()) };
         if !problems.is_empty() {
             let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
-            errs.push(FieldError::invalid(path.child(key), value, detail));
+            errors.push(FieldError::invalid(path.child(key), value, detail));
         }
     }
 
@@ -303,7 +315,7 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
             let item = item.as_str().unwrap_or_default();
             let problems = names::dns1035_label(item);
             if !problems.is_empty() {
-                errs.push(FieldError::invalid(path.child(key).index(i), item, problems.join(",")));
+                errors.push(FieldError::invalid(path.child(key).index(i), item, problems.join(",")));
             }
         }
     }
@@ -311,47 +323,48 @@ fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
     let kind = text(names, "kind");
     let list_kind = text(names, "listKind");
     if !kind.is_empty() && kind == list_kind {
-        errs.push(FieldError::invalid(path.child("listKind"), list_kind, "kind and listKind may not be the same"));
+        errors.push(FieldError::invalid(path.child("listKind"), list_kind, "kind and listKind may not be the same"));
     }
 }
 
 /// The paths are those of upstream's internal form, which has no `webhook` level.
-fn conversion(errs: &mut Errors, conversion: &Value, path: &Path) {
-    required_one_of(errs, conversion, "strategy", path, &["None", "Webhook"]);
+fn conversion(errors: &mut Errors, conversion: &Value, path: &Path) {
+    required_one_of(errors, conversion, "strategy", path, &["None", "Webhook"]);
     let webhook = field(conversion, "webhook");
     let config = some(webhook, "clientConfig");
     let versions = list(webhook, "conversionReviewVersions");
     let config_path = path.child("webhookClientConfig");
     let versions_path = path.child("conversionReviewVersions");
     if text(conversion, "strategy") != "Webhook" {
-        for (is_set, at) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)] {
+        for (is_set, setting_path) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)] {
             if is_set {
-                errs.push(FieldError::forbidden(at, "should not be set when strategy is not set to Webhook"));
+                errors
+                    .push(FieldError::forbidden(setting_path, "should not be set when strategy is not set to Webhook"));
             }
         }
         return;
     }
 
     match config {
-        None => errs.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
-        Some(config) => super::webhooks::client(errs, config, &config_path),
+        None => errors.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
+        Some(config) => super::webhooks::client(errors, config, &config_path),
     }
-    super::webhooks::review_versions(errs, versions, &versions_path);
+    super::webhooks::review_versions(errors, versions, &versions_path);
 }
 
 /// Objects may exist in any stored version, so none of those may be removed from the spec.
-pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
+pub(crate) fn stored_versions(errors: &mut Errors, object: &Value) {
     let path = Path::new("status").child("storedVersions");
     let stored = meta::list_at(object, &["status", "storedVersions"]);
     if stored.is_empty() {
-        errs.push(FieldError::invalid(path, Value::Null, "must have at least one stored version"));
+        errors.push(FieldError::invalid(path, Value::Null, "must have at least one stored version"));
         return;
     }
 
     let versions = meta::list_at(object, &["spec", "versions"]);
     for (i, stored) in stored.iter().enumerate() {
         if !versions.iter().any(|version| version.get("name") == Some(stored)) {
-            errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
+            errors.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
 
@@ -361,23 +374,25 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
         let name = text(version, "name");
         let is_stored = unmatched.remove(name);
         if !is_stored && flag(version, "storage") {
-            return errs.push(FieldError::invalid(path, stored, format!("must have the storage version {name}")));
+            return errors.push(FieldError::invalid(path, stored, format!("must have the storage version {name}")));
         }
     }
 }
 
 /// Group and plural are immutable. Scope and kind become immutable once the CRD is established.
-pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value) {
     let conditions = meta::list_at(old, &["status", "conditions"]);
     let is_established = conditions
         .iter()
         .any(|condition| text(condition, "type") == CONDITION_ESTABLISHED && text(condition, "status") == "True");
-    let fixed: &[&[&str]] = match is_established {
-        true => &[&["spec", "scope"], &["spec", "names", "kind"], &["spec", "group"], &["spec", "names", "plural"]],
-        false => &[&["spec", "group"], &["spec", "names", "plural"]],
+    let fixed: &[&[&str]] = if is_established {
+        &[&["spec", "scope"], &["spec", "names", "kind"], &["spec", "group"], &["spec", "names", "plural"]]
+    } else {
+        &[&["spec", "group"], &["spec", "names", "plural"]]
     };
+
     for path in fixed.iter().filter(|path| meta::at(new, path) != meta::at(old, path)) {
-        errs.push(FieldError::invalid(path.join("."), meta::str_at(new, path), IMMUTABLE));
+        errors.push(FieldError::invalid(path.join("."), meta::str_at(new, path), IMMUTABLE));
     }
 }
 
@@ -394,9 +409,9 @@ mod tests {
         };
         let of = |rules: &[&str]| json!({"spec": {"versions": rules.iter().map(version).collect::<Value>()}});
         let check = |new: &[&str], old: &[&str], expect: &[&str]| {
-            let mut errs = Vec::new();
-            rules(&mut errs, &of(new), (!old.is_empty()).then(|| of(old)).as_ref());
-            let told: Vec<&str> = errs.iter().filter_map(|error| error.field.split(".properties").next()).collect();
+            let mut errors = Vec::new();
+            rules(&mut errors, &of(new), (!old.is_empty()).then(|| of(old)).as_ref());
+            let told: Vec<&str> = errors.iter().filter_map(|error| error.field.split(".properties").next()).collect();
             assert_eq!(told, expect, "{new:?} {old:?}");
         };
         let (right, wrong, worse) = ("self != ''", "self > 1", "self.x");

@@ -21,93 +21,100 @@ enum Level {
     Field,
 }
 
-pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
-    let first = errs.len();
+pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path) {
+    let first = errors.len();
     if flag(schema, "nullable") {
-        errs.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
+        errors.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
 
     // This also bounds the recursion depth of the checks below.
-    let is_readable = keywords::check(errs, schema, path, 0);
+    let is_readable = keywords::check(errors, schema, path, 0);
     if is_readable && names_dialect(schema) {
-        if errs.len() == first {
-            errs.push(FieldError::invalid(path, "", "$schema is not supported"));
+        if errors.len() == first {
+            errors.push(FieldError::invalid(path, "", "$schema is not supported"));
         }
     } else if is_readable {
-        let before = errs.len();
-        structure(errs, schema, Level::Root, path);
-        for (inner, at) in compositions(schema, path) {
-            check_declared(errs, inner, &at, schema, path);
+        let before = errors.len();
+        structure(errors, schema, Level::Root, path);
+        for (inner, inner_path) in compositions(schema, path) {
+            check_declared(errors, inner, &inner_path, schema, path);
         }
-        if errs.len() == before {
-            defaults(errs, schema, path);
+        if errors.len() == before {
+            defaults(errors, schema, path);
         }
     }
-    errs.truncate(first + PROBLEMS_MAX);
+    errors.truncate(first + PROBLEMS_MAX);
 }
 
-fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
-    kind(errs, schema, level, path);
+fn structure(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
+    kind(errors, schema, level, path);
 
     match some(schema, "items") {
-        Some(items) => structure(errs, items, Level::Item, &path.child("items")),
+        Some(items) => structure(errors, items, Level::Item, &path.child("items")),
         None if text(schema, "type") == "array" => {
-            errs.push(FieldError::required(path.child("items"), "must be specified"))
+            errors.push(FieldError::required(path.child("items"), "must be specified"))
         }
         None => {}
     }
     if let Some(inner) = some(schema, "additionalProperties").filter(|inner| inner.is_object()) {
-        structure(errs, inner, Level::Field, &path.child("additionalProperties"));
+        structure(errors, inner, Level::Field, &path.child("additionalProperties"));
     }
     for (name, inner) in entries(schema, "properties") {
-        structure(errs, inner, Level::Field, &path.child("properties").key(name));
+        structure(errors, inner, Level::Field, &path.child("properties").key(name));
     }
 
     for key in [PRESERVE, EMBEDDED].into_iter().filter(|key| flag(schema, key) && flag(schema, INT_OR_STRING)) {
-        errs.push(FieldError::invalid(path.child(key), true, format!("must be false if {INT_OR_STRING} is true")));
+        errors.push(FieldError::invalid(path.child(key), true, format!("must be false if {INT_OR_STRING} is true")));
     }
     if level == Level::Root || flag(schema, EMBEDDED) {
-        resource(errs, schema, level == Level::Root, path);
+        resource(errors, schema, level == Level::Root, path);
     }
-    narrowings(errs, schema, path, true);
+    narrowings(errors, schema, path, true);
 }
 
-fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
+fn kind(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
     let kind = text(schema, "type");
-    let at = path.child("type");
+    let type_path = path.child("type");
     if flag(schema, EMBEDDED) && kind != "object" {
-        errs.push(FieldError::invalid(at, kind, format!("must be object if {EMBEDDED} is true")));
+        errors.push(FieldError::invalid(type_path, kind, format!("must be object if {EMBEDDED} is true")));
     } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING)) && !flag(schema, PRESERVE) {
         let detail = match level {
             Level::Root => "must not be empty at the root",
             Level::Item => "must not be empty for specified array items",
             Level::Field => "must not be empty for specified object fields",
         };
-        errs.push(FieldError::required(at, detail));
+        errors.push(FieldError::required(type_path, detail));
     } else if level == Level::Root && !matches!(kind, "" | "object") {
-        errs.push(FieldError::invalid(at, kind, "must be object at the root"));
+        errors.push(FieldError::invalid(type_path, kind, "must be object at the root"));
     }
 }
 
 /// Validates the schema of a complete object: the root or an embedded resource.
-fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
+fn resource(errors: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
     if some(schema, "additionalProperties").is_some() {
         let detail = "must not be used at the root or in an embedded resource";
-        errs.push(FieldError::forbidden(path.child("additionalProperties"), detail));
+        errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
     }
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && !is_set(schema, "properties") {
         let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
-        errs.push(FieldError::required(path.child("properties"), detail));
+        errors.push(FieldError::required(path.child("properties"), detail));
     }
 
     for (name, kind) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
         let Some(inner) = some(field(schema, "properties"), name) else { continue };
-        let at = path.child("properties").key(name);
+        let property_path = path.child("properties").key(name);
         if text(inner, "type") != kind {
-            errs.push(FieldError::invalid(at.child("type"), text(inner, "type"), format!("must be {kind}")));
+            errors.push(FieldError::invalid(
+                property_path.child("type"),
+                text(inner, "type"),
+                format!("must be {kind}"),
+            ));
         }
         if is_root && some(inner, "default").is_some() {
-            errs.push(FieldError::forbidden(at.child("default"), format!("must not be set in top-level {name}")));
+            errors.push(FieldError::forbidden(
+                property_path.child("default"),
+                format!("must not be set in top-level {name}"),
+            ));
         }
 
         let open = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
@@ -118,7 +125,7 @@ fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
         if is_root && name == "metadata" && restricts_more() {
             let detail =
                 "must not specify anything other than name and generateName, but metadata is implicitly specified";
-            errs.push(FieldError::forbidden(at, detail));
+            errors.push(FieldError::forbidden(property_path, detail));
         }
     }
 }
@@ -130,7 +137,7 @@ fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (
 
 /// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the
 /// first `allOf`.
-fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+fn narrowings(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
     let is_type = |branch: &Value, kind: &str| {
         skiff_types::meta::equal_except(branch, &json!({"type": kind}), &["example", "externalDocs"])
     };
@@ -139,17 +146,17 @@ fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool
     let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
         .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
 
-    for (inner, at) in compositions(schema, path) {
+    for (inner, inner_path) in compositions(schema, path) {
         if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|branch| std::ptr::eq(branch, inner)) {
             continue;
         }
         let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, inner));
-        narrowing(errs, inner, &at, is_first && spelled_out[1].is_some());
+        narrowing(errors, inner, &inner_path, is_first && spelled_out[1].is_some());
     }
 }
 
 /// A schema in a composition may restrict values, but not describe them.
-fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+fn narrowing(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
     const DESCRIBING: [&str; 13] = [
         "type",
         "additionalProperties",
@@ -167,70 +174,74 @@ fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool)
     ];
 
     for key in DESCRIBING.into_iter().filter(|key| is_set(schema, key)) {
-        errs.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
+        errors.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
     }
 
     for (name, inner) in entries(schema, "properties") {
-        let at = path.child("properties").key(name);
+        let property_path = path.child("properties").key(name);
         if name == "metadata" {
-            errs.push(FieldError::forbidden(&at, "must not be specified in a nested context"));
+            errors.push(FieldError::forbidden(&property_path, "must not be specified in a nested context"));
         }
-        narrowing(errs, inner, &at, false);
+        narrowing(errors, inner, &property_path, false);
     }
     if let Some(inner) = some(schema, "items") {
-        narrowing(errs, inner, &path.child("items"), false);
+        narrowing(errors, inner, &path.child("items"), false);
     }
-    narrowings(errs, schema, path, allows_types);
+    narrowings(errors, schema, path, allows_types);
 }
 
 /// Every field in a root composition must also be declared in `outer`. Upstream checks no other compositions.
-fn check_declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
-    for (inner, at) in compositions(schema, path) {
-        check_declared(errs, inner, &at, outer, outer_path);
+fn check_declared(errors: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
+    for (inner, inner_path) in compositions(schema, path) {
+        check_declared(errors, inner, &inner_path, outer, outer_path);
     }
+
     let properties = entries(schema, "properties").map(|(name, inner)| {
-        let found = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
-        (inner, path.child("properties").key(name), found, outer_path.child("properties").key(name))
+        let declared = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
+        (inner, path.child("properties").key(name), declared, outer_path.child("properties").key(name))
     });
     let items = some(schema, "items")
         .map(|inner| (inner, path.child("items"), some(outer, "items"), outer_path.child("items")));
-    for (inner, at, found, found_path) in properties.chain(items) {
-        match found {
-            Some(found) => check_declared(errs, inner, &at, found, &found_path),
-            None => {
-                errs.push(FieldError::required(found_path, format!("because it is defined in {}", String::from(at))))
-            }
+
+    for (inner, inner_path, declared, declared_path) in properties.chain(items) {
+        match declared {
+            Some(declared) => check_declared(errors, inner, &inner_path, declared, &declared_path),
+            None => errors.push(FieldError::required(
+                declared_path,
+                format!("because it is defined in {}", String::from(inner_path)),
+            )),
         }
     }
 }
 
 /// Defaults must be valid against their own schema.
-fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
+fn defaults(errors: &mut Errors, schema: &Value, path: &Path) {
     if let Some(default) = some(schema, "default") {
         let mut found = Vec::new();
         Constraints::read(schema).check(default, None, &mut found);
-        let at = String::from(path.child("default"));
+        let default_path = String::from(path.child("default"));
         let kind = text(schema, "type");
         if !kind.is_empty() && !keywords::TYPES.contains(&kind) {
-            errs.push(FieldError::invalid(&at, default.clone(), format!("must be of type {kind}")));
+            errors.push(FieldError::invalid(&default_path, default.clone(), format!("must be of type {kind}")));
         }
         if has_unknown_fields(schema, default) {
-            errs.push(FieldError::invalid(&at, default.clone(), "must not have unknown fields"));
+            errors.push(FieldError::invalid(&default_path, default.clone(), "must not have unknown fields"));
         }
-        let below =
-            |field: &str| if field.is_empty() || field == "<nil>" { at.clone() } else { format!("{at}.{field}") };
-        errs.extend(found.into_iter().map(|error| {
+        let below = |field: &str| {
+            if field.is_empty() || field == "<nil>" { default_path.clone() } else { format!("{default_path}.{field}") }
+        };
+        errors.extend(found.into_iter().map(|error| {
             let field = below(&error.field);
             error.at(field)
         }));
     }
 
     for (key, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-        defaults(errs, inner, &path.child("properties").key(key));
+        defaults(errors, inner, &path.child("properties").key(key));
     }
     for key in ["items", "additionalProperties"] {
         if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
-            defaults(errs, inner, &path.child(key));
+            defaults(errors, inner, &path.child(key));
         }
     }
 }
@@ -270,10 +281,10 @@ mod tests {
     fn reports_non_structural_schemas_with_paths() {
         let check = |x: Value, expect: &[(&str, &str)]| {
             let schema = json!({"type": "object", "properties": {"x": x}});
-            let mut errs = Vec::new();
-            super::check(&mut errs, &schema, &Path::new("s"));
+            let mut errors = Vec::new();
+            super::check(&mut errors, &schema, &Path::new("s"));
             let told: Vec<_> =
-                errs.iter().map(|e| (e.field.trim_start_matches("s.properties[x]").to_string(), e.body())).collect();
+                errors.iter().map(|e| (e.field.trim_start_matches("s.properties[x]").to_string(), e.body())).collect();
             assert_eq!(told.len(), expect.len(), "{x}: {told:?}");
             for ((field, body), (place, words)) in told.iter().zip(expect) {
                 assert!(field == place && body.contains(words), "{x}: {field} {body}");

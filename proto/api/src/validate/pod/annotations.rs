@@ -20,11 +20,11 @@ fn annotations(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Validates the annotations of a pod or a pod template; `path` is that of the annotations.
-pub(super) fn values(errs: &mut Errors, pod: &Value, path: &Path) {
+pub(super) fn values(errors: &mut Errors, pod: &Value, path: &Path) {
     let spec = field(pod, "spec");
     let mut containers: Option<HashSet<&str>> = None;
     for (key, value) in annotations(pod) {
-        let mut invalid = |detail: &str| errs.push(FieldError::invalid(path.key(key), value, detail));
+        let mut invalid = |detail: &str| errors.push(FieldError::invalid(path.key(key), value, detail));
         if let Some(container) = key.strip_prefix(APP_ARMOR_PREFIX) {
             let names = || all_containers(spec, path).map(|(container, _)| text(container, "name"));
             if !containers.get_or_insert_with(|| names().collect()).contains(container) {
@@ -39,14 +39,14 @@ pub(super) fn values(errs: &mut Errors, pod: &Value, path: &Path) {
             invalid("must be a 32bit integer");
         } else if key == TOLERATIONS && !value.is_empty() {
             match skiff_json::from_str::<Vec<Value>>(value) {
-                Ok(tolerations) => scheduling::tolerations(errs, &tolerations, &path.child(key)),
-                Err(error) => errs.push(FieldError::invalid(path, key, error.to_string())),
+                Ok(tolerations) => scheduling::tolerations(errors, &tolerations, &path.child(key)),
+                Err(error) => errors.push(FieldError::invalid(path, key, error.to_string())),
             }
         } else if key == SECCOMP_POD || key.starts_with(SECCOMP_PREFIX) {
             if let Some(file) = value.strip_prefix("localhost/") {
-                local_descending_path(errs, file, &path.child(key));
+                local_descending_path(errors, file, &path.child(key));
             } else if seccomp_profile(value).is_none() {
-                errs.push(FieldError::invalid(path.child(key), value, "must be a valid seccomp profile"));
+                errors.push(FieldError::invalid(path.child(key), value, "must be a valid seccomp profile"));
             }
         }
     }
@@ -61,48 +61,54 @@ fn seccomp_profile(annotation: &str) -> Option<Value> {
 }
 
 /// A profile that is given both as an annotation and as a field must be the same in both.
-pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
+pub(super) fn match_fields(errors: &mut Errors, pod: &Value, spec_path: &Path) {
     if meta::annotations(pod).is_none() {
         return;
     }
 
     let spec = field(pod, "spec");
-    let mut compare = |annotated: Option<Option<Value>>, field_profile: Option<&Value>, at: &Path, key: &str| {
-        let (Some(annotated), Some(field_profile)) = (annotated, field_profile) else { return };
-        if !matches!(text(field_profile, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
-            return;
-        }
-        let annotated = annotated.unwrap_or_default();
-        let parts: &[&str] =
-            if text(field_profile, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
-        if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(field_profile, part)) {
-            let at = at.child("securityContext").child(key).child(part);
-            errs.push(FieldError::forbidden(at, "must match the profile in the annotation"));
-        }
-    };
+    let mut compare =
+        |annotated: Option<Option<Value>>, field_profile: Option<&Value>, holder_path: &Path, key: &str| {
+            let (Some(annotated), Some(field_profile)) = (annotated, field_profile) else { return };
+            if !matches!(text(field_profile, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
+                return;
+            }
+            let annotated = annotated.unwrap_or_default();
+            let parts: &[&str] =
+                if text(field_profile, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
+            if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(field_profile, part)) {
+                let part_path = holder_path.child("securityContext").child(key).child(part);
+                errors.push(FieldError::forbidden(part_path, "must match the profile in the annotation"));
+            }
+        };
 
     let profile = |holder, key| some(field(holder, "securityContext"), key);
     let annotated = meta::annotation(pod, SECCOMP_POD).map(seccomp_profile);
     compare(annotated, profile(spec, "seccompProfile"), spec_path, "seccompProfile");
 
     let is_windows = meta::str_at(spec, &["os", "name"]) == "windows";
-    for (container, at) in all_containers(spec, spec_path) {
+    for (container, container_path) in all_containers(spec, spec_path) {
         let annotation = |prefix: &str| meta::annotation(pod, &format!("{prefix}{}", text(container, "name")));
         compare(
             annotation(SECCOMP_PREFIX).map(seccomp_profile),
             profile(container, "seccompProfile"),
-            &at,
+            &container_path,
             "seccompProfile",
         );
         let field_profile =
             profile(container, "appArmorProfile").or(profile(spec, "appArmorProfile")).filter(|_| !is_windows);
-        compare(annotation(APP_ARMOR_PREFIX).map(profile_of_annotation), field_profile, &at, "appArmorProfile");
+        compare(
+            annotation(APP_ARMOR_PREFIX).map(profile_of_annotation),
+            field_profile,
+            &container_path,
+            "appArmorProfile",
+        );
     }
 }
 
 /// The mirror pod and AppArmor annotations are immutable: admission checks AppArmor profiles on create, and a node
 /// deletes a mirror pod that has no manifest.
-pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let mut changed = |from: &Value, to: &Value, is_removal: bool| {
         for (key, value) in annotations(from) {
             let subject = match key {
@@ -116,7 +122,7 @@ pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
                 Some(_) => continue,
             };
             let detail = format!("may not {verb} {subject}");
-            errs.push(FieldError::forbidden(Path::new("metadata.annotations").key(key), detail));
+            errors.push(FieldError::forbidden(Path::new("metadata.annotations").key(key), detail));
         }
     };
 

@@ -49,42 +49,42 @@ const RESOURCE_FIELDS: [&str; 6] = [
 ];
 const HUGE_PAGES: [&str; 2] = ["limits.hugepages-", "requests.hugepages-"];
 
-pub(crate) fn env(errs: &mut Errors, container: &Value, path: &Path) {
+pub(crate) fn env(errors: &mut Errors, container: &Value, path: &Path) {
     for (i, variable) in list(container, "env").iter().enumerate() {
-        let at = path.index(i);
-        if required(errs, variable, "name", &at) {
+        let variable_path = path.index(i);
+        if required(errors, variable, "name", &variable_path) {
             let name = text(variable, "name");
-            invalid_all(errs, &at.child("name"), name, names::env_var_name(name));
+            invalid_all(errors, &variable_path.child("name"), name, names::env_var_name(name));
         }
         if let Some(from) = some(variable, "valueFrom") {
-            value_from(errs, variable, from, &at.child("valueFrom"));
+            value_from(errors, variable, from, &variable_path.child("valueFrom"));
         }
     }
 }
 
-fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
+fn value_from(errors: &mut Errors, variable: &Value, from: &Value, path: &Path) {
     let mut sources = 0;
     if let Some(selector) = some(from, "fieldRef") {
         sources += 1;
-        object_field(errs, selector, &ENV_FIELDS, &path.child("fieldRef"));
+        object_field(errors, selector, &ENV_FIELDS, &path.child("fieldRef"));
     }
     if let Some(selector) = some(from, "resourceFieldRef") {
         sources += 1;
-        resource_field(errs, selector, false, &path.child("resourceFieldRef"));
+        resource_field(errors, selector, false, &path.child("resourceFieldRef"));
     }
     for reference in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(key) = some(from, reference) {
             sources += 1;
-            key_selector(errs, key, &path.child(reference));
+            key_selector(errors, key, &path.child(reference));
         }
     }
     if let Some(file) = some(from, "fileKeyRef") {
         sources += 1;
-        let at = path.child("fileKeyRef");
-        required_formatted(errs, file, "key", &at, names::env_var_name);
-        required_formatted(errs, file, "volumeName", &at, names::dns1123_label);
-        if required(errs, file, "path", &at) {
-            check::local_non_reserved_path(errs, text(file, "path"), &at.child("path"));
+        let reference_path = path.child("fileKeyRef");
+        required_formatted(errors, file, "key", &reference_path, names::env_var_name);
+        required_formatted(errors, file, "volumeName", &reference_path, names::dns1123_label);
+        if required(errors, file, "path", &reference_path) {
+            check::local_non_reserved_path(errors, text(file, "path"), &reference_path.child("path"));
         }
     }
 
@@ -94,31 +94,31 @@ fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
         1 => return,
         _ => "may not have more than one field specified at a time",
     };
-    errs.push(FieldError::invalid(path, "", problem));
+    errors.push(FieldError::invalid(path, "", problem));
 }
 
-pub(crate) fn object_field(errs: &mut Errors, field: &Value, allowed: &[&str], path: &Path) {
-    if !required(errs, field, "apiVersion", path) || !required(errs, field, "fieldPath", path) {
+pub(crate) fn object_field(errors: &mut Errors, field: &Value, allowed: &[&str], path: &Path) {
+    if !required(errors, field, "apiVersion", path) || !required(errors, field, "fieldPath", path) {
         return;
     }
 
-    let at = path.child("fieldPath");
+    let selector_path = path.child("fieldPath");
     let version = text(field, "apiVersion");
     let name = text(field, "fieldPath");
     let subscripted = name.strip_suffix("']").and_then(|rest| rest.split_once("['"));
     if version != "v1" {
         let detail = format!("error converting fieldPath: unsupported pod version: {version}");
-        errs.push(FieldError::invalid(at, name, detail));
+        errors.push(FieldError::invalid(selector_path, name, detail));
         return;
     }
 
     if let Some((stem, key)) = subscripted {
         match stem {
-            "metadata.annotations" => invalid_all(errs, path, key, names::qualified_name(&key.to_lowercase())),
-            "metadata.labels" => invalid_all(errs, path, key, names::qualified_name(key)),
+            "metadata.annotations" => invalid_all(errors, path, key, names::qualified_name(&key.to_lowercase())),
+            "metadata.labels" => invalid_all(errors, path, key, names::qualified_name(key)),
             _ => {
                 let detail = format!("error converting fieldPath: field label does not support subscript: {name}");
-                errs.push(FieldError::invalid(at, name, detail));
+                errors.push(FieldError::invalid(selector_path, name, detail));
             }
         }
         return;
@@ -127,20 +127,20 @@ pub(crate) fn object_field(errs: &mut Errors, field: &Value, allowed: &[&str], p
     let name = if name == "spec.host" { "spec.nodeName" } else { name };
     if !KNOWN_FIELDS.contains(&name) {
         let detail = format!("error converting fieldPath: field label not supported: {name}");
-        errs.push(FieldError::invalid(at, name, detail));
+        errors.push(FieldError::invalid(selector_path, name, detail));
     } else if !allowed.contains(&name) {
-        errs.push(FieldError::not_supported(at, name, allowed));
+        errors.push(FieldError::not_supported(selector_path, name, allowed));
     }
 }
 
-pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: bool, path: &Path) {
+pub(crate) fn resource_field(errors: &mut Errors, field: &Value, needs_container: bool, path: &Path) {
     let resource = text(field, "resource");
     if needs_container && text(field, "containerName").is_empty() {
-        errs.push(FieldError::required(path.child("containerName"), ""));
+        errors.push(FieldError::required(path.child("containerName"), ""));
     } else if resource.is_empty() {
-        errs.push(FieldError::required(path.child("resource"), ""));
+        errors.push(FieldError::required(path.child("resource"), ""));
     } else if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) {
-        errs.push(FieldError::not_supported(path.child("resource"), resource, &RESOURCE_FIELDS));
+        errors.push(FieldError::not_supported(path.child("resource"), resource, &RESOURCE_FIELDS));
     }
 
     let Some(divisor) = some(field, "divisor").and_then(Quantity::from_value).filter(|quantity| !quantity.is_zero())
@@ -159,59 +159,68 @@ pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: 
         ),
     };
     if !allowed.contains(&shown.as_str()) {
-        errs.push(FieldError::invalid(path.child("divisor"), resource, format!("only divisor's values {supported}")));
+        errors.push(FieldError::invalid(path.child("divisor"), resource, format!("only divisor's values {supported}")));
     }
 }
 
-fn key_selector(errs: &mut Errors, selector: &Value, path: &Path) {
-    if required(errs, selector, "name", path) {
+fn key_selector(errors: &mut Errors, selector: &Value, path: &Path) {
+    if required(errors, selector, "name", path) {
         let name = text(selector, "name");
-        invalid_all(errs, &path.child("name"), name, names::dns1123_subdomain(name));
+        invalid_all(errors, &path.child("name"), name, names::dns1123_subdomain(name));
     }
-    if required(errs, selector, "key", path) {
+    if required(errors, selector, "key", path) {
         let key = text(selector, "key");
-        invalid_all(errs, &path.child("key"), key, names::config_map_key(key));
+        invalid_all(errors, &path.child("key"), key, names::config_map_key(key));
     }
 }
 
-pub(crate) fn env_from(errs: &mut Errors, container: &Value, path: &Path) {
+pub(crate) fn env_from(errors: &mut Errors, container: &Value, path: &Path) {
     for (i, source) in list(container, "envFrom").iter().enumerate() {
-        let at = path.index(i);
+        let source_path = path.index(i);
         let prefix = text(source, "prefix");
         if !prefix.is_empty() {
-            invalid_all(errs, &at.child("prefix"), prefix, names::env_var_name(prefix));
+            invalid_all(errors, &source_path.child("prefix"), prefix, names::env_var_name(prefix));
         }
 
         let mut sources = 0;
         for reference in ["configMapRef", "secretRef"] {
             if let Some(from) = some(source, reference) {
                 sources += 1;
-                if required(errs, from, "name", &at.child(reference)) {
+                if required(errors, from, "name", &source_path.child(reference)) {
                     let name = text(from, "name");
-                    invalid_all(errs, &at.child(reference).child("name"), name, names::dns1123_subdomain(name));
+                    invalid_all(
+                        errors,
+                        &source_path.child(reference).child("name"),
+                        name,
+                        names::dns1123_subdomain(name),
+                    );
                 }
             }
         }
         match sources {
-            0 => errs.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
+            0 => errors.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
             1 => {}
-            _ => errs.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),
+            _ => errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),
         }
     }
 }
 
 /// Variables are read only from files in the pod's `emptyDir` volumes.
-pub(super) fn file_volumes(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(super) fn file_volumes(errors: &mut Errors, spec: &Value, path: &Path) {
     let volumes: HashMap<_, _> = list(spec, "volumes").iter().map(|volume| (text(volume, "name"), volume)).collect();
-    for (container, at) in super::all_containers(spec, path) {
+    for (container, container_path) in super::all_containers(spec, path) {
         for (i, variable) in list(container, "env").iter().enumerate() {
             let Some(file) = some(field(variable, "valueFrom"), "fileKeyRef") else { continue };
             let name = text(file, "volumeName");
-            let at = at.child("env").index(i).child("valueFrom.fileKeyRef.volumeName");
+            let volume_name_path = container_path.child("env").index(i).child("valueFrom.fileKeyRef.volumeName");
             match volumes.get(name) {
-                None => errs.push(FieldError::not_found(at, name)),
+                None => errors.push(FieldError::not_found(volume_name_path, name)),
                 Some(volume) if some(volume, "emptyDir").is_some() => {}
-                Some(_) => errs.push(FieldError::invalid(at, name, "referenced volume must be of type emptyDir")),
+                Some(_) => errors.push(FieldError::invalid(
+                    volume_name_path,
+                    name,
+                    "referenced volume must be of type emptyDir",
+                )),
             }
         }
     }

@@ -10,38 +10,38 @@ use skiff_types::meta::names;
 
 const MORE_THAN_ONE: &str = "may not specify more than 1 handler type";
 
-pub(crate) fn all(errs: &mut Errors, container: &Value, context: &Context, at: &Path) {
+pub(crate) fn all(errors: &mut Errors, container: &Value, context: &Context, container_path: &Path) {
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = some(container, name) else { continue };
-        let path = at.child(name);
-        handler(errs, probe, context, &path);
+        let path = container_path.child(name);
+        handler(errors, probe, context, &path);
         for count in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
         {
-            non_negative(errs, probe, count, &path);
+            non_negative(errors, probe, count, &path);
         }
 
         let grace = int(probe, "terminationGracePeriodSeconds");
         if let Some(seconds) = grace.filter(|seconds| *seconds <= 0) {
-            let at = path.child("terminationGracePeriodSeconds");
-            errs.push(FieldError::invalid(at, seconds, "must be greater than 0"));
+            let grace_path = path.child("terminationGracePeriodSeconds");
+            errors.push(FieldError::invalid(grace_path, seconds, "must be greater than 0"));
         }
         if name == "readinessProbe" {
             if let Some(seconds) = grace {
-                let at = path.child("terminationGracePeriodSeconds");
-                errs.push(FieldError::invalid(at, seconds, "must not be set for readinessProbes"));
+                let grace_path = path.child("terminationGracePeriodSeconds");
+                errors.push(FieldError::invalid(grace_path, seconds, "must not be set for readinessProbes"));
             }
         } else if let Some(successes) = int(probe, "successThreshold").filter(|successes| *successes != 1) {
-            errs.push(FieldError::invalid(path.child("successThreshold"), successes, "must be 1"));
+            errors.push(FieldError::invalid(path.child("successThreshold"), successes, "must be 1"));
         }
     }
 }
 
-pub(crate) fn lifecycle(errs: &mut Errors, container: &Value, context: &Context, at: &Path) {
+pub(crate) fn lifecycle(errors: &mut Errors, container: &Value, context: &Context, container_path: &Path) {
     let Some(lifecycle) = some(container, "lifecycle") else { return };
-    let path = at.child("lifecycle");
+    let path = container_path.child("lifecycle");
     for hook in ["postStart", "preStop"] {
         if let Some(found) = some(lifecycle, hook) {
-            handler(errs, found, context, &path.child(hook));
+            handler(errors, found, context, &path.child(hook));
         }
     }
 
@@ -49,12 +49,12 @@ pub(crate) fn lifecycle(errs: &mut Errors, container: &Value, context: &Context,
     match some(context.spec, "os").map(|os| text(os, "name")) {
         None => {
             let detail = "may not be set for containers with empty `spec.os.name`";
-            errs.push(FieldError::forbidden(path.child("stopSignal"), detail));
+            errors.push(FieldError::forbidden(path.child("stopSignal"), detail));
         }
-        Some("windows") => one_of(errs, lifecycle, "stopSignal", &path, &["SIGKILL", "SIGTERM"]),
+        Some("windows") => one_of(errors, lifecycle, "stopSignal", &path, &["SIGKILL", "SIGTERM"]),
         Some("linux") if !is_linux_signal(signal) => {
             let detail = "must be the name of a signal, such as SIGTERM";
-            errs.push(FieldError::invalid(path.child("stopSignal"), signal, detail));
+            errors.push(FieldError::invalid(path.child("stopSignal"), signal, detail));
         }
         Some(_) => {}
     }
@@ -69,24 +69,24 @@ fn is_linux_signal(signal: &str) -> bool {
 }
 
 /// Exactly one handler type must be set.
-fn handler(errs: &mut Errors, holder: &Value, context: &Context, path: &Path) {
+fn handler(errors: &mut Errors, holder: &Value, context: &Context, path: &Path) {
     let mut handlers = 0;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
         let Some(action) = some(holder, kind) else { continue };
-        let at = path.child(kind);
+        let action_path = path.child(kind);
         handlers += 1;
         if handlers > 1 {
-            errs.push(FieldError::forbidden(at, MORE_THAN_ONE));
+            errors.push(FieldError::forbidden(action_path, MORE_THAN_ONE));
             continue;
         }
 
         match kind {
             "exec" => {
                 if list(action, "command").is_empty() {
-                    errs.push(FieldError::required(at.child("command"), ""));
+                    errors.push(FieldError::required(action_path.child("command"), ""));
                 }
             }
-            "httpGet" => http_get(errs, action, &at),
+            "httpGet" => http_get(errors, action, &action_path),
             "sleep" => {
                 let seconds = int(action, "seconds").unwrap_or(0);
                 if seconds < 0 || seconds > context.grace_seconds {
@@ -94,24 +94,24 @@ fn handler(errs: &mut Errors, holder: &Value, context: &Context, path: &Path) {
                         "must be non-negative and less than terminationGracePeriodSeconds ({})",
                         context.grace_seconds
                     );
-                    errs.push(FieldError::invalid(at, seconds, detail));
+                    errors.push(FieldError::invalid(action_path, seconds, detail));
                 }
             }
-            _ => port_number_or_name(errs, action.get("port"), &at.child("port")),
+            _ => port_number_or_name(errors, action.get("port"), &action_path.child("port")),
         }
     }
 
     if handlers == 0 {
-        errs.push(FieldError::required(path, "must specify a handler type"));
+        errors.push(FieldError::required(path, "must specify a handler type"));
     }
 }
 
-fn http_get(errs: &mut Errors, action: &Value, at: &Path) {
-    required(errs, action, "path", at);
-    port_number_or_name(errs, action.get("port"), &at.child("port"));
-    one_of(errs, action, "scheme", at, &["HTTP", "HTTPS"]);
+fn http_get(errors: &mut Errors, action: &Value, path: &Path) {
+    required(errors, action, "path", path);
+    port_number_or_name(errors, action.get("port"), &path.child("port"));
+    one_of(errors, action, "scheme", path, &["HTTP", "HTTPS"]);
     for header in list(action, "httpHeaders") {
         let name = text(header, "name");
-        invalid_all(errs, &at.child("httpHeaders"), name, names::http_header_name(name));
+        invalid_all(errors, &path.child("httpHeaders"), name, names::http_header_name(name));
     }
 }

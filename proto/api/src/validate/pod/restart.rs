@@ -11,30 +11,30 @@ const RULES_MAX: usize = 20;
 const CODES_MAX: usize = 255;
 const RESTART_ALL: &str = "RestartAllContainers";
 
-pub(crate) fn policy(errs: &mut Errors, container: &Value, at: &Path) {
-    one_of_if_set(errs, container, "restartPolicy", at, &["Always", "Never", "OnFailure"]);
+pub(crate) fn policy(errors: &mut Errors, container: &Value, path: &Path) {
+    one_of_if_set(errors, container, "restartPolicy", path, &["Always", "Never", "OnFailure"]);
     let rules = list(container, "restartPolicyRules");
     if !rules.is_empty() && some(container, "restartPolicy").is_none() {
         let detail = "must specify restartPolicy when restart rules are used";
-        errs.push(FieldError::required(at.child("restartPolicy"), detail));
+        errors.push(FieldError::required(path.child("restartPolicy"), detail));
     }
     if rules.len() > RULES_MAX {
-        errs.push(FieldError::too_many(at.child("restartPolicyRules"), rules.len(), RULES_MAX));
+        errors.push(FieldError::too_many(path.child("restartPolicyRules"), rules.len(), RULES_MAX));
     }
 
     for (i, rule) in rules.iter().enumerate() {
-        let at = at.child("restartPolicyRules").index(i);
-        one_of(errs, rule, "action", &at, &["Restart", RESTART_ALL]);
+        let rule_path = path.child("restartPolicyRules").index(i);
+        one_of(errors, rule, "action", &rule_path, &["Restart", RESTART_ALL]);
 
-        let at = at.child("exitCodes");
+        let exit_codes_path = rule_path.child("exitCodes");
         let Some(codes) = some(rule, "exitCodes") else {
-            errs.push(FieldError::required(at, "must be specified"));
+            errors.push(FieldError::required(exit_codes_path, "must be specified"));
             continue;
         };
-        one_of(errs, codes, "operator", &at, &["In", "NotIn"]);
+        one_of(errors, codes, "operator", &exit_codes_path, &["In", "NotIn"]);
         let count = list(codes, "values").len();
         if count > CODES_MAX {
-            errs.push(FieldError::too_many(at.child("values"), count, CODES_MAX));
+            errors.push(FieldError::too_many(exit_codes_path.child("values"), count, CODES_MAX));
         }
     }
 }
@@ -67,9 +67,9 @@ mod tests {
     #[test]
     fn validates_restart_rules() {
         let check = |rules: &[Value], expect: &[&str]| {
-            let mut errs = Errors::new();
-            policy(&mut errs, &json!({"restartPolicy": "Never", "restartPolicyRules": rules}), &Path::new("c"));
-            assert_eq!(errs.iter().map(|error| error.field.as_str()).collect::<Vec<_>>(), expect);
+            let mut errors = Errors::new();
+            policy(&mut errors, &json!({"restartPolicy": "Never", "restartPolicyRules": rules}), &Path::new("c"));
+            assert_eq!(errors.iter().map(|error| error.field.as_str()).collect::<Vec<_>>(), expect);
         };
         check(&[rule("Restart", "In"), rule(RESTART_ALL, "NotIn")], &[]);
         check(&[rule("Stop", "In")], &["c.restartPolicyRules[0].action"]);

@@ -8,69 +8,73 @@ use std::collections::HashSet;
 
 const SYSCTL: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
-fn id(errs: &mut Errors, value: Option<i64>, path: Path) {
+fn id(errors: &mut Errors, value: Option<i64>, path: Path) {
     if let Some(id) = value.filter(|id| !(0..=i64::from(i32::MAX)).contains(id)) {
-        errs.push(FieldError::invalid(path, id, "must be between 0 and 2147483647, inclusive"));
+        errors.push(FieldError::invalid(path, id, "must be between 0 and 2147483647, inclusive"));
     }
 }
 
-pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
+pub(crate) fn pod(errors: &mut Errors, spec: &Value, spec_path: &Path) {
     if flag(spec, "hostNetwork") {
-        host_network(errs, spec, spec_path);
+        host_network(errors, spec, spec_path);
     }
 
     let empty = json!({});
     let context = some(spec, "securityContext").unwrap_or(&empty);
     let path = spec_path.child("securityContext");
     for key in ["fsGroup", "runAsUser", "runAsGroup"] {
-        id(errs, int(context, key), path.child(key));
+        id(errors, int(context, key), path.child(key));
     }
     for (i, group) in list(context, "supplementalGroups").iter().enumerate() {
-        id(errs, group.as_i64(), path.child("supplementalGroups").index(i));
+        id(errors, group.as_i64(), path.child("supplementalGroups").index(i));
     }
 
     if flag(spec, "shareProcessNamespace") && flag(spec, "hostPID") {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errs.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
+        errors.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
     }
 
-    sysctls(errs, context, spec, &path.child("sysctls"));
-    windows::options(errs, context, &path);
-    one_of_if_set(errs, context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]);
-    seccomp(errs, context, &path);
-    app_armor(errs, context, &path);
-    one_of_if_set(errs, context, "supplementalGroupsPolicy", &path, &["Merge", "Strict"]);
-    one_of_if_set(errs, context, "seLinuxChangePolicy", &path, &["MountOption", "Recursive"]);
+    sysctls(errors, context, spec, &path.child("sysctls"));
+    windows::options(errors, context, &path);
+    one_of_if_set(errors, context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]);
+    seccomp(errors, context, &path);
+    app_armor(errors, context, &path);
+    one_of_if_set(errors, context, "supplementalGroupsPolicy", &path, &["Merge", "Strict"]);
+    one_of_if_set(errors, context, "seLinuxChangePolicy", &path, &["MountOption", "Recursive"]);
 }
 
-fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
+fn host_network(errors: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, container) in list(spec, "containers").iter().enumerate() {
         for (port_index, port) in list(container, "ports").iter().enumerate() {
             let inside = int(port, "containerPort").unwrap_or(0);
             let outside = int(port, "hostPort").unwrap_or(0);
             // `hostPort` may be unset in a template. In a pod it has been defaulted.
             if outside != 0 && inside != outside {
-                let at = spec_path.child("containers").index(i).child("ports").index(port_index).child("hostPort");
-                errs.push(FieldError::invalid(at, outside, "must match `containerPort` when `hostNetwork` is true"));
+                let path = spec_path.child("containers").index(i).child("ports").index(port_index).child("hostPort");
+                errors.push(FieldError::invalid(
+                    path,
+                    outside,
+                    "must match `containerPort` when `hostNetwork` is true",
+                ));
             }
         }
     }
 }
 
-fn sysctls(errs: &mut Errors, context: &Value, spec: &Value, path: &Path) {
+fn sysctls(errors: &mut Errors, context: &Value, spec: &Value, path: &Path) {
     let mut seen = HashSet::new();
     for (i, sysctl) in list(context, "sysctls").iter().enumerate() {
-        let at = path.index(i).child("name");
+        let name_path = path.index(i).child("name");
         let name = text(sysctl, "name");
         if name.is_empty() {
-            errs.push(FieldError::required(&at, ""));
+            errors.push(FieldError::required(&name_path, ""));
         } else if !is_sysctl(name) {
-            errs.push(FieldError::invalid(&at, name, SYSCTL));
+            errors.push(FieldError::invalid(&name_path, name, SYSCTL));
         } else if !seen.insert(name) {
-            errs.push(FieldError::duplicate(&at, name));
+            errors.push(FieldError::duplicate(&name_path, name));
         }
         if let Some(shared) = host_namespace(name).filter(|shared| flag(spec, shared)) {
-            errs.push(FieldError::invalid(&at, name, format!("may not be specified when '{shared}' is true")));
+            errors.push(FieldError::invalid(&name_path, name, format!("may not be specified when '{shared}' is true")));
         }
     }
 }
@@ -100,15 +104,17 @@ fn is_sysctl(name: &str) -> bool {
     name.len() <= 253 && name.split(['.', '/']).all(segment)
 }
 
-fn seccomp(errs: &mut Errors, context: &Value, path: &Path) {
+fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
     let Some(profile) = some(context, "seccompProfile") else { return };
-    let at = path.child("seccompProfile");
+    let profile_path = path.child("seccompProfile");
     match text(profile, "type") {
-        "" => errs.push(FieldError::required(at.child("type"), "type is required when seccompProfile is set")),
+        "" => {
+            errors.push(FieldError::required(profile_path.child("type"), "type is required when seccompProfile is set"))
+        }
         "Localhost" | "RuntimeDefault" | "Unconfined" => {}
         other => {
-            errs.push(FieldError::not_supported(
-                at.child("type"),
+            errors.push(FieldError::not_supported(
+                profile_path.child("type"),
                 other,
                 &["Localhost", "RuntimeDefault", "Unconfined"],
             ));
@@ -118,49 +124,54 @@ fn seccomp(errs: &mut Errors, context: &Value, path: &Path) {
     let local = some(profile, "localhostProfile");
     match (text(profile, "type"), local) {
         ("Localhost", None) => {
-            errs.push(FieldError::required(at.child("localhostProfile"), "must be set when seccomp type is Localhost"));
+            errors.push(FieldError::required(
+                profile_path.child("localhostProfile"),
+                "must be set when seccomp type is Localhost",
+            ));
         }
         ("Localhost", Some(file)) => {
-            local_descending_path(errs, file.as_str().unwrap_or_default(), &at.child("localhostProfile"));
+            local_descending_path(errors, file.as_str().unwrap_or_default(), &profile_path.child("localhostProfile"));
         }
         (_, Some(file)) => {
             let detail = "can only be set when seccomp type is Localhost";
-            errs.push(FieldError::invalid(at.child("localhostProfile"), file.clone(), detail));
+            errors.push(FieldError::invalid(profile_path.child("localhostProfile"), file.clone(), detail));
         }
         _ => {}
     }
 }
 
-fn app_armor(errs: &mut Errors, context: &Value, path: &Path) {
+fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
     let Some(profile) = some(context, "appArmorProfile") else { return };
-    let at = path.child("appArmorProfile");
+    let profile_path = path.child("appArmorProfile");
     let local = some(profile, "localhostProfile");
+
     match text(profile, "type") {
         "Localhost" => match local.and_then(Value::as_str) {
             None => {
                 let detail = "must be set when AppArmor type is Localhost";
-                errs.push(FieldError::required(at.child("localhostProfile"), detail));
+                errors.push(FieldError::required(profile_path.child("localhostProfile"), detail));
             }
             Some(name) if name.trim() != name => {
                 let detail = "must not be padded with whitespace";
-                errs.push(FieldError::invalid(at.child("localhostProfile"), name, detail));
+                errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name, detail));
             }
             Some("") => {
                 let detail = "must be set when AppArmor type is Localhost";
-                errs.push(FieldError::required(at.child("localhostProfile"), detail));
+                errors.push(FieldError::required(profile_path.child("localhostProfile"), detail));
             }
             Some(_) => {}
         },
         "RuntimeDefault" | "Unconfined" => {
             if let Some(name) = local {
                 let detail = "can only be set when AppArmor type is Localhost";
-                errs.push(FieldError::invalid(at.child("localhostProfile"), name.clone(), detail));
+                errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name.clone(), detail));
             }
         }
-        "" => errs.push(FieldError::required(at.child("type"), "type is required when appArmorProfile is set")),
+        "" => errors
+            .push(FieldError::required(profile_path.child("type"), "type is required when appArmorProfile is set")),
         other => {
-            errs.push(FieldError::not_supported(
-                at.child("type"),
+            errors.push(FieldError::not_supported(
+                profile_path.child("type"),
                 other,
                 &["Localhost", "RuntimeDefault", "Unconfined"],
             ));
@@ -168,32 +179,32 @@ fn app_armor(errs: &mut Errors, context: &Value, path: &Path) {
     }
 }
 
-pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path: &Path) {
+pub(crate) fn container(errors: &mut Errors, context: &Value, pod: &Context, path: &Path) {
     for key in ["runAsUser", "runAsGroup"] {
-        id(errs, int(context, key), path.child(key));
+        id(errors, int(context, key), path.child(key));
     }
 
-    one_of_if_set(errs, context, "procMount", path, &["Default", "Unmasked"]);
+    one_of_if_set(errors, context, "procMount", path, &["Default", "Unmasked"]);
     let host_users = some(pod.spec, "hostUsers").and_then(Value::as_bool).unwrap_or(true);
     if host_users && text(context, "procMount") == "Unmasked" {
         let detail = "`hostUsers` must be false to use `Unmasked`";
-        errs.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
+        errors.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
 
-    seccomp(errs, context, path);
-    windows::options(errs, context, path);
+    seccomp(errors, context, path);
+    windows::options(errors, context, path);
     if some(context, "allowPrivilegeEscalation").and_then(Value::as_bool) == Some(false) {
         if flag(context, "privileged") {
             let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-            errs.push(FieldError::invalid(path, internal_form(context), detail));
+            errors.push(FieldError::invalid(path, internal_form(context), detail));
         }
         let added = some(context, "capabilities").map(|capabilities| list(capabilities, "add")).unwrap_or_default();
         if added.iter().any(|capability| capability == "CAP_SYS_ADMIN") {
             let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            errs.push(FieldError::invalid(path, internal_form(context), detail));
+            errors.push(FieldError::invalid(path, internal_form(context), detail));
         }
     }
-    app_armor(errs, context, path);
+    app_armor(errors, context, path);
 }
 
 /// Formats a container's security context for error messages, with upstream's internal field names.
@@ -204,6 +215,7 @@ fn internal_form(context: &Value) -> Value {
         |capabilities| json!({"Add": shown(capabilities, "add"), "Drop": shown(capabilities, "drop")}),
     );
     out.insert("Capabilities".into(), capabilities);
+
     for (name, key) in [
         ("Privileged", "privileged"),
         ("SELinuxOptions", "seLinuxOptions"),
@@ -223,18 +235,20 @@ fn internal_form(context: &Value) -> Value {
 }
 
 /// A user namespace excludes sharing the host's other namespaces.
-pub(crate) fn host_users(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(crate) fn host_users(errors: &mut Errors, spec: &Value, path: &Path) {
     if some(spec, "hostUsers").and_then(Value::as_bool) != Some(false) {
         return;
     }
     // Upstream's paths use the names of two Go fields.
     for (key, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, key) {
-            errs.push(FieldError::forbidden(path.child(shown), "when `hostUsers` is false"));
+            errors.push(FieldError::forbidden(path.child(shown), "when `hostUsers` is false"));
         }
     }
-    for (_, at) in all_containers(spec, path).filter(|(container, _)| !list(container, "volumeDevices").is_empty()) {
-        errs.push(FieldError::forbidden(at.child("volumeDevices"), "when `hostUsers` is false"));
+    for (_, container_path) in
+        all_containers(spec, path).filter(|(container, _)| !list(container, "volumeDevices").is_empty())
+    {
+        errors.push(FieldError::forbidden(container_path.child("volumeDevices"), "when `hostUsers` is false"));
     }
 }
 
@@ -252,18 +266,18 @@ const LINUX_ONLY_CONTAINER: [&str; 10] = [
 ];
 
 /// Rejects fields that only the other operating system supports.
-pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
+pub(crate) fn os(errors: &mut Errors, spec: &Value, name: &str, path: &Path) {
     let contexts = all_containers(spec, path)
-        .map(|(container, at)| (at.child("securityContext"), container.get("securityContext")));
+        .map(|(container, container_path)| (container_path.child("securityContext"), container.get("securityContext")));
     let pod_path = path.child("securityContext");
     let pod = some(spec, "securityContext");
 
     if name == "linux" {
         let all_contexts = std::iter::once((pod_path, pod)).chain(contexts);
-        for (at, context) in all_contexts {
+        for (context_path, context) in all_contexts {
             if context.is_some_and(|context| some(context, "windowsOptions").is_some()) {
                 let detail = "windows options cannot be set for a linux pod";
-                errs.push(FieldError::forbidden(at.child("windowsOptions"), detail));
+                errors.push(FieldError::forbidden(context_path.child("windowsOptions"), detail));
             }
         }
         return;
@@ -286,25 +300,25 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
 
     for key in ["hostPID", "hostIPC"] {
         if flag(spec, key) {
-            errs.push(FieldError::forbidden(path.child(key), detail));
+            errors.push(FieldError::forbidden(path.child(key), detail));
         }
     }
     for key in ["hostUsers", "resources"].into_iter().filter(|key| some(spec, key).is_some()) {
-        errs.push(FieldError::forbidden(path.child(key), detail));
+        errors.push(FieldError::forbidden(path.child(key), detail));
     }
     for key in POD {
         if pod.is_some_and(|pod| some(pod, key).is_some()) {
-            errs.push(FieldError::forbidden(pod_path.child(key), detail));
+            errors.push(FieldError::forbidden(pod_path.child(key), detail));
         }
     }
     if some(spec, "shareProcessNamespace").is_some() {
-        errs.push(FieldError::forbidden(path.child("shareProcessNamespace"), detail));
+        errors.push(FieldError::forbidden(path.child("shareProcessNamespace"), detail));
     }
 
-    for (at, context) in contexts {
+    for (context_path, context) in contexts {
         for key in LINUX_ONLY_CONTAINER {
             if context.is_some_and(|context| some(context, key).is_some()) {
-                errs.push(FieldError::forbidden(at.child(key), detail));
+                errors.push(FieldError::forbidden(context_path.child(key), detail));
             }
         }
     }

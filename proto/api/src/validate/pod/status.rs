@@ -11,36 +11,36 @@ use skiff_json::Value;
 use skiff_types::meta::{self, names};
 use std::collections::{HashMap, HashSet};
 
-pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
-    annotations::update(errs, new, old);
-    metadata::update(errs, new, old);
+pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
+    annotations::update(errors, new, old);
+    metadata::update(errors, new, old);
 
     let spec = field(new, "spec");
     let status = field(new, "status");
     let path = Path::new("status");
     if meta::str_at(old, &["spec", "nodeName"]) != text(spec, "nodeName") {
-        errs.push(FieldError::forbidden(path.child("nodeName"), "may not be changed directly"));
+        errors.push(FieldError::forbidden(path.child("nodeName"), "may not be changed directly"));
     }
-    formatted_or_empty(errs, status, "nominatedNodeName", &path, names::dns1123_subdomain);
-    non_negative(errs, status, "observedGeneration", &path);
-    immutable(errs, status, field(old, "status"), "qosClass", &path);
+    formatted_or_empty(errors, status, "nominatedNodeName", &path, names::dns1123_subdomain);
+    non_negative(errors, status, "observedGeneration", &path);
+    immutable(errors, status, field(old, "status"), "qosClass", &path);
 
     for key in ["podIPs", "hostIPs"] {
-        addresses(errs, list(status, key), &path.child(key));
+        addresses(errors, list(status, key), &path.child(key));
     }
     if let Some(first) = list(status, "hostIPs").first().map(|entry| text(entry, "ip"))
         && first != text(status, "hostIP")
     {
-        errs.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
+        errors.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
     }
 
-    transitions(errs, new, old, &path);
-    for (condition, at) in indexed(status, "conditions", &path) {
+    transitions(errors, new, old, &path);
+    for (condition, condition_path) in indexed(status, "conditions", &path) {
         let kind = text(condition, "type");
-        invalid_all(errs, &at.child("Type"), kind, names::qualified_name(kind));
-        non_negative(errs, condition, "observedGeneration", &at);
+        invalid_all(errors, &condition_path.child("Type"), kind, names::qualified_name(kind));
+        non_negative(errors, condition, "observedGeneration", &condition_path);
     }
-    claims(errs, spec, status, &path);
+    claims(errors, spec, status, &path);
 
     for (specs, statuses) in [
         ("containers", "containerStatuses"),
@@ -49,22 +49,22 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
     ] {
         let containers: HashMap<_, _> =
             list(spec, specs).iter().map(|container| (text(container, "name"), container)).collect();
-        for (status, at) in indexed(status, statuses, &path) {
-            user(errs, field(field(status, "user"), "linux"), &at);
+        for (status, status_path) in indexed(status, statuses, &path) {
+            user(errors, field(field(status, "user"), "linux"), &status_path);
             if specs != "ephemeralContainers" {
-                allocated(errs, status, containers.get(text(status, "name")).copied(), &at);
+                allocated(errors, status, containers.get(text(status, "name")).copied(), &status_path);
             } else if some(status, "allocatedResourcesStatus").is_some() {
                 let detail = "must not be specified in container status";
-                errs.push(FieldError::forbidden(at.child("allocatedResourcesStatus"), detail));
+                errors.push(FieldError::forbidden(status_path.child("allocatedResourcesStatus"), detail));
             }
         }
     }
 }
 
 /// At most one address of each family.
-fn addresses(errs: &mut Errors, entries: &[Value], path: &Path) {
+fn addresses(errors: &mut Errors, entries: &[Value], path: &Path) {
     for (i, ip) in entries.iter().map(|entry| text(entry, "ip")).enumerate() {
-        invalid_all(errs, &path.index(i), ip, names::ip(ip));
+        invalid_all(errors, &path.index(i), ip, names::ip(ip));
     }
     let families: HashSet<bool> = entries
         .iter()
@@ -72,24 +72,24 @@ fn addresses(errs: &mut Errors, entries: &[Value], path: &Path) {
         .map(|ip: std::net::IpAddr| ip.is_ipv6())
         .collect();
     if entries.len() > families.len().max(1) {
-        errs.push(FieldError::invalid(path, entries, "may specify no more than one IP for each IP family"));
+        errors.push(FieldError::invalid(path, entries, "may specify no more than one IP for each IP family"));
     }
 }
 
-fn claims(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
+fn claims(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     let known = texts(list(spec, "resourceClaims"), "name");
     let mut seen = HashSet::new();
-    for (claim, at) in indexed(status, "resourceClaimStatuses", path) {
+    for (claim, claim_path) in indexed(status, "resourceClaimStatuses", path) {
         let name = text(claim, "name");
         if !known.contains(name) {
             let detail = "must match the name of an entry in `spec.resourceClaims`";
-            errs.push(FieldError::invalid(at.child("name"), name, detail));
+            errors.push(FieldError::invalid(claim_path.child("name"), name, detail));
         }
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errors.push(FieldError::duplicate(claim_path.child("name"), name));
         }
         if let Some(claim) = some(claim, "resourceClaimName").and_then(Value::as_str) {
-            invalid_all(errs, &at.child("name"), claim, names::dns1123_subdomain(claim));
+            invalid_all(errors, &claim_path.child("name"), claim, names::dns1123_subdomain(claim));
         }
     }
 
@@ -97,37 +97,38 @@ fn claims(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     let path = path.child("extendedResourceClaimStatus");
     let containers = &texts(list(spec, "containers"), "name") | &texts(list(spec, "initContainers"), "name");
     if list(extended, "requestMappings").is_empty() {
-        errs.push(FieldError::required(path.child("requestMappings"), "at least one request mapping is required"));
+        errors.push(FieldError::required(path.child("requestMappings"), "at least one request mapping is required"));
     }
-    for (mapping, at) in indexed(extended, "requestMappings", &path) {
+    for (mapping, mapping_path) in indexed(extended, "requestMappings", &path) {
         let name = text(mapping, "containerName");
         if !containers.contains(name) {
             let detail = "must be the name of a container or init container";
-            errs.push(FieldError::invalid(at.child("containerName"), name, detail));
+            errors.push(FieldError::invalid(mapping_path.child("containerName"), name, detail));
         }
-        formatted(errs, mapping, "requestName", &path, names::dns1123_label);
+        formatted(errors, mapping, "requestName", &path, names::dns1123_label);
     }
-    required_formatted(errs, extended, "resourceClaimName", &path, names::dns1123_subdomain);
+    required_formatted(errors, extended, "resourceClaimName", &path, names::dns1123_subdomain);
 }
 
-fn user(errs: &mut Errors, user: &Value, status_path: &Path) {
-    // A user namespace may map any 32-bit id.
-    let ids = 0..=i64::from(u32::MAX);
+fn user(errors: &mut Errors, user: &Value, status_path: &Path) {
     if user.is_null() {
         return;
     }
+
+    // A user namespace may map any 32-bit id.
+    let ids = 0..=i64::from(u32::MAX);
     let path = status_path.child("user.linux");
-    in_range(errs, user, "uid", &path, ids.clone());
-    in_range(errs, user, "gid", &path, ids.clone());
-    for (group, at) in indexed(user, "supplementalGroups", &path) {
+    in_range(errors, user, "uid", &path, ids.clone());
+    in_range(errors, user, "gid", &path, ids.clone());
+    for (group, group_path) in indexed(user, "supplementalGroups", &path) {
         if group.as_i64().is_some_and(|id| !ids.contains(&id)) {
-            errs.push(FieldError::invalid(at, group.clone(), "must be between 0 and 4294967295, inclusive"));
+            errors.push(FieldError::invalid(group_path, group.clone(), "must be between 0 and 4294967295, inclusive"));
         }
     }
 }
 
 /// The health of devices is reported only for resources that the container requested.
-fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path: &Path) {
+fn allocated(errors: &mut Errors, status: &Value, container: Option<&Value>, path: &Path) {
     if list(status, "allocatedResourcesStatus").is_empty() {
         return;
     }
@@ -143,24 +144,24 @@ fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path:
             .collect()
     });
 
-    for (entry, at) in indexed(status, "allocatedResourcesStatus", path) {
+    for (entry, entry_path) in indexed(status, "allocatedResourcesStatus", path) {
         let name = text(entry, "name");
         if requested.as_ref().is_some_and(|requested| !requested.contains(name)) {
             let detail = "must match one of the container's resource requests or claims";
-            errs.push(FieldError::invalid(at.child("name"), name, detail));
+            errors.push(FieldError::invalid(entry_path.child("name"), name, detail));
         }
         let mut seen = HashSet::new();
-        for (device, at) in indexed(entry, "resources", &at) {
-            one_of(errs, device, "health", &at, &["Healthy", "Unhealthy", "Unknown"]);
+        for (device, device_path) in indexed(entry, "resources", &entry_path) {
+            one_of(errors, device, "health", &device_path, &["Healthy", "Unhealthy", "Unknown"]);
             if !seen.insert(text(device, "resourceID")) {
-                errs.push(FieldError::duplicate(at.child("resourceID"), text(device, "resourceID")));
+                errors.push(FieldError::duplicate(device_path.child("resourceID"), text(device, "resourceID")));
             }
         }
     }
 }
 
 /// A terminated container that is not allowed to restart must remain terminated.
-fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn transitions(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let policy = meta::str_at(old, &["spec", "restartPolicy"]);
     for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
         for (i, old_status) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
@@ -184,8 +185,8 @@ fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
             let new_status =
                 meta::list_at(new, &["status", statuses]).iter().find(|status| text(status, "name") == name);
             if new_status.is_some_and(|status| status.pointer("/state/terminated").is_none_or(Value::is_null)) {
-                let at = path.child(statuses).index(i).child("state");
-                errs.push(FieldError::forbidden(at, "may not be transitioned to non-terminated state"));
+                let state_path = path.child(statuses).index(i).child("state");
+                errors.push(FieldError::forbidden(state_path, "may not be transitioned to non-terminated state"));
             }
         }
     }

@@ -11,41 +11,41 @@ use std::collections::{BTreeMap, HashMap};
 /// The path of an error that concerns no field.
 const NO_FIELD: &str = "[]";
 
-pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     let spec = field(new, "spec");
     let old_spec = field(old, "spec");
     let path = Path::new("spec");
     let is_static = meta::annotation(old, MIRROR).is_some();
     if is_static || meta::str_at(old_spec, &["os", "name"]) == "windows" {
         let pod_kind = if is_static { "static" } else { "windows" };
-        *errs = vec![FieldError::forbidden(NO_FIELD, format!("{pod_kind} pods cannot be resized"))];
+        *errors = vec![FieldError::forbidden(NO_FIELD, format!("{pod_kind} pods cannot be resized"))];
         return;
     }
 
     if qos_class(old) != qos_class(new) {
-        errs.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
+        errors.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
     }
     if some(old_spec, "resources").is_some() && some(spec, "resources").is_none() {
-        errs.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
-    } else if !only_resized(errs, spec, old_spec, &path, "pod-level resource") {
-        errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
+        errors.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
+    } else if !only_resized(errors, spec, old_spec, &path, "pod-level resource") {
+        errors.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
     }
-    if !same_containers(errs, spec, old_spec, &path) {
+    if !same_containers(errors, spec, old_spec, &path) {
         return;
     }
 
     for name in ["initContainers", "containers"] {
-        for ((container, at), before) in indexed(spec, name, &path).zip(list(old_spec, name)) {
-            let is_valid = only_resized(errs, container, before, &at, "resource")
+        for ((container, container_path), before) in indexed(spec, name, &path).zip(list(old_spec, name)) {
+            let is_valid = only_resized(errors, container, before, &container_path, "resource")
                 && some(container, "resizePolicy") == some(before, "resizePolicy");
             match (is_valid, name) {
                 (true, "containers") => {}
                 (false, "containers") => {
-                    errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable"))
+                    errors.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable"))
                 }
                 (false, _) => {
                     let detail = "only cpu and memory resources for init or sidecar containers are mutable";
-                    errs.push(FieldError::forbidden(at, detail));
+                    errors.push(FieldError::forbidden(container_path, detail));
                 }
                 (true, _) => {
                     let restarts = list(container, "resizePolicy")
@@ -54,7 +54,7 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
                     if restarts && container != before && text(container, "restartPolicy") != "Always" {
                         let detail =
                             "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-                        errs.push(FieldError::forbidden(at, detail));
+                        errors.push(FieldError::forbidden(container_path, detail));
                     }
                 }
             }
@@ -62,33 +62,35 @@ pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn same_containers(errs: &mut Errors, spec: &Value, old_spec: &Value, path: &Path) -> bool {
-    let count = errs.len();
+fn same_containers(errors: &mut Errors, spec: &Value, old_spec: &Value, path: &Path) -> bool {
+    let count = errors.len();
     for name in ["containers", "initContainers"] {
         if list(spec, name).len() != list(old_spec, name).len() {
-            errs.push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
+            errors
+                .push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
             continue;
         }
-        for ((container, at), before) in indexed(spec, name, path).zip(list(old_spec, name)) {
+        for ((container, container_path), before) in indexed(spec, name, path).zip(list(old_spec, name)) {
             if text(container, "name") != text(before, "name") {
                 let detail = format!("{name} may not be renamed or reordered on resize");
-                errs.push(FieldError::forbidden(at.child("name"), detail));
+                errors.push(FieldError::forbidden(container_path.child("name"), detail));
             }
         }
     }
-    errs.len() == count
+    errors.len() == count
 }
 
 /// Reports removed requests and limits of a container or pod. Returns whether its resources differ only in CPU and
 /// memory.
-fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
+fn only_resized(errors: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
     let new = field(new, "resources");
     let old = field(old, "resources");
+
     let mut is_same = some(new, "claims") == some(old, "claims");
     for key in ["requests", "limits"] {
         if entries(old, key).any(|(name, _)| some(field(new, key), name).is_none()) {
             let detail = format!("{subject} {key} cannot be removed");
-            errs.push(FieldError::forbidden(path.child("resources").child(key), detail));
+            errors.push(FieldError::forbidden(path.child("resources").child(key), detail));
         }
         let fixed = |resources| {
             entries(resources, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>()
@@ -98,17 +100,19 @@ fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subjec
     is_same
 }
 
-pub(crate) fn ephemeral_containers(errs: &mut Errors, new: &Value, old: &Value) {
+pub(crate) fn ephemeral_containers(errors: &mut Errors, new: &Value, old: &Value) {
     if meta::annotation(old, MIRROR).is_some() {
-        *errs = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
+        *errors = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
         return;
     }
+
     let ephemeral_containers = |pod| {
         meta::list_at(pod, &["spec", "ephemeralContainers"])
             .iter()
             .map(|container| (text(container, "name"), container))
     };
     let now: HashMap<&str, &Value> = ephemeral_containers(new).collect();
+
     for (name, container) in ephemeral_containers(old) {
         let verb = match now.get(name) {
             None => "removed",
@@ -116,6 +120,6 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, new: &Value, old: &Value) 
             Some(_) => continue,
         };
         let detail = format!("existing ephemeral containers {name:?} may not be {verb}\n");
-        errs.push(FieldError::forbidden("spec.ephemeralContainers", detail));
+        errors.push(FieldError::forbidden("spec.ephemeralContainers", detail));
     }
 }

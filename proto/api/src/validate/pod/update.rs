@@ -11,20 +11,20 @@ use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
-    metadata::update(errs, new, old);
-    metadata::revalidate(errs, new, metadata::subdomain);
-    annotations::update(errs, new, old);
+pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
+    metadata::update(errors, new, old);
+    metadata::revalidate(errors, new, metadata::subdomain);
+    annotations::update(errors, new, old);
 
     let new_spec = &new["spec"];
     let old_spec = &old["spec"];
     // The stored pod has every error of an unchanged spec too, so none is reported. `ratchet` finds those errors by
     // passing the stored pod as both versions.
     if new_spec == old_spec && !std::ptr::eq(new, old) && meta::annotation(new, annotations::MIRROR).is_none() {
-        return annotations::values(errs, new, &Path::new("metadata.annotations"));
+        return annotations::values(errors, new, &Path::new("metadata.annotations"));
     }
 
-    common_rules(errs, new);
+    common_rules(errors, new);
     if new_spec == old_spec {
         return;
     }
@@ -32,23 +32,23 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("spec");
     for name in ["containers", "initContainers"] {
         if list(new_spec, name).len() != list(old_spec, name).len() {
-            errs.push(FieldError::forbidden(path.child(name), "pod updates may not add or remove containers"));
+            errors.push(FieldError::forbidden(path.child(name), "pod updates may not add or remove containers"));
             return;
         }
         for (i, container) in list(new_spec, name).iter().enumerate() {
-            required(errs, container, "image", &path.child(name).index(i));
+            required(errors, container, "image", &path.child(name).index(i));
         }
     }
 
-    let before = errs.len();
-    deadline(errs, new_spec, old_spec, &path);
-    if errs.len() > before && some(new_spec, "activeDeadlineSeconds").is_some() {
+    let before = errors.len();
+    deadline(errors, new_spec, old_spec, &path);
+    if errors.len() > before && some(new_spec, "activeDeadlineSeconds").is_some() {
         return;
     }
 
     let is_gated = !list(old_spec, "schedulingGates").is_empty();
-    gates(errs, new_spec, old_spec, &path);
-    additions_only(errs, new_spec, old_spec, &path);
+    gates(errors, new_spec, old_spec, &path);
+    additions_only(errors, new_spec, old_spec, &path);
 
     let mut reverted = new_spec.as_object().cloned().unwrap_or_default();
     for name in ["containers", "initContainers"] {
@@ -60,7 +60,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         mutable_fields.push("terminationGracePeriodSeconds");
     }
     if is_gated {
-        selector_while_gated(errs, new_spec, old_spec, &path);
+        selector_while_gated(errors, new_spec, old_spec, &path);
         mutable_fields.push("nodeSelector");
         let is_same = |key: &str| meta::at(new_spec, &["affinity", key]) == meta::at(old_spec, &["affinity", key]);
         if is_same("podAffinity") && is_same("podAntiAffinity") {
@@ -75,7 +75,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
         };
     }
     if Value::Object(reverted) != *old_spec {
-        errs.push(FieldError::forbidden(&path, ONLY));
+        errors.push(FieldError::forbidden(&path, ONLY));
     }
 }
 
@@ -88,24 +88,28 @@ fn keep_images(spec: &mut Map, name: &str, old: &Value) {
     }
 }
 
-fn deadline(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let at = path.child("activeDeadlineSeconds");
+fn deadline(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+    let deadline_path = path.child("activeDeadlineSeconds");
     match (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds")) {
         (Some(now), old_deadline) => {
             if !(0..=i64::from(i32::MAX)).contains(&now) {
-                errs.push(FieldError::invalid(&at, now, "must be between 0 and 2147483647, inclusive"));
+                errors.push(FieldError::invalid(&deadline_path, now, "must be between 0 and 2147483647, inclusive"));
             } else if old_deadline.is_some_and(|old_deadline| old_deadline < now) {
-                errs.push(FieldError::invalid(&at, now, "must be less than or equal to previous value"));
+                errors.push(FieldError::invalid(&deadline_path, now, "must be less than or equal to previous value"));
             }
         }
         (None, Some(_)) => {
-            errs.push(FieldError::invalid(&at, Value::Null, "must not update from a positive integer to nil value"));
+            errors.push(FieldError::invalid(
+                &deadline_path,
+                Value::Null,
+                "must not update from a positive integer to nil value",
+            ));
         }
         (None, None) => {}
     }
 }
 
-fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn gates(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let old_gates = texts(list(old, "schedulingGates"), "name");
     let mut seen = HashSet::new();
     // A name that is repeated is reported at its last index.
@@ -113,29 +117,29 @@ fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
         let name = text(gate, "name");
         if !old_gates.contains(&name) && seen.insert(name) {
             let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
-            errs.push(FieldError::forbidden(path.child("schedulingGates").index(i).child("name"), detail));
+            errors.push(FieldError::forbidden(path.child("schedulingGates").index(i).child("name"), detail));
         }
     }
 }
 
 /// Existing tolerations must remain, and only their `tolerationSeconds` may change.
-fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn additions_only(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let lasting = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
     let remaining: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
     if !list(old, "tolerations").iter().all(|toleration| remaining.contains(&lasting(toleration))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
-        errs.push(FieldError::forbidden(path.child("tolerations"), detail));
+        errors.push(FieldError::forbidden(path.child("tolerations"), detail));
     }
 }
 
 /// A gated pod's node selection may be narrowed but not widened.
-fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn selector_while_gated(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let after = meta::map_at(new, &["nodeSelector"]);
     let before = meta::map_at(old, &["nodeSelector"]);
     for (key, value) in before.into_iter().flatten() {
         if after.and_then(|after| after.get(key)) != Some(value) {
             let detail = "only additions are allowed to spec.nodeSelector (no mutations or deletions)";
-            errs.push(FieldError::invalid(
+            errors.push(FieldError::invalid(
                 path.child("nodeSelector"),
                 Value::Object(after.cloned().unwrap_or_default()),
                 detail,
@@ -150,10 +154,10 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
     if before.is_empty() {
         return;
     }
-    let at = path.child(&required.join("."));
+    let required_path = path.child(&required.join("."));
     if after.len() != before.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        errs.push(FieldError::invalid(at, Value::Array(after.to_vec()), detail));
+        errors.push(FieldError::invalid(required_path, Value::Array(after.to_vec()), detail));
         return;
     }
     for (i, (after, before)) in after.iter().zip(before).enumerate() {
@@ -164,7 +168,7 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
                 .any(|(term_index, term)| list(after, list_name).get(term_index) != Some(term));
             if is_lost {
                 let detail = "only additions are allowed (no mutations or deletions)";
-                errs.push(FieldError::invalid(at.index(i), after.clone(), detail));
+                errors.push(FieldError::invalid(required_path.index(i), after.clone(), detail));
                 break;
             }
         }

@@ -11,14 +11,14 @@ const DOMAIN_BYTES_MAX: usize = 255;
 const USER_BYTES_MAX: usize = 104;
 
 /// The `windowsOptions` of the security context at `path`.
-pub(super) fn options(errs: &mut Errors, context: &Value, path: &Path) {
+pub(super) fn options(errors: &mut Errors, context: &Value, path: &Path) {
     let Some(options) = some(context, "windowsOptions") else { return };
-    let at = path.child("windowsOptions");
-    formatted_if_set(errs, options, "gmsaCredentialSpecName", &at, names::dns1123_subdomain);
-    if some(options, "gmsaCredentialSpec").is_some() && required(errs, options, "gmsaCredentialSpec", &at) {
-        max_bytes(errs, options, "gmsaCredentialSpec", &at, CREDENTIAL_SPEC_BYTES_MAX);
+    let options_path = path.child("windowsOptions");
+    formatted_if_set(errors, options, "gmsaCredentialSpecName", &options_path, names::dns1123_subdomain);
+    if some(options, "gmsaCredentialSpec").is_some() && required(errors, options, "gmsaCredentialSpec", &options_path) {
+        max_bytes(errors, options, "gmsaCredentialSpec", &options_path, CREDENTIAL_SPEC_BYTES_MAX);
     }
-    formatted_if_set(errs, options, "runAsUserName", &at, user_name);
+    formatted_if_set(errors, options, "runAsUserName", &options_path, user_name);
 }
 
 fn user_name(name: &str) -> Vec<String> {
@@ -45,28 +45,28 @@ fn user_name(name: &str) -> Vec<String> {
 }
 
 /// Either all containers are host processes, on the host's network, or none is.
-pub(super) fn host_process(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(super) fn host_process(errors: &mut Errors, spec: &Value, path: &Path) {
     const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
     let host_process = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
     let mut total = 0;
     let mut on_host = 0;
 
-    for (container, at) in all_containers(spec, path) {
+    for (container, container_path) in all_containers(spec, path) {
         if let (Some(pod), Some(container_value)) = (host_process(spec), host_process(container))
             && pod != container_value
         {
             let detail = "must be the same as the pod's hostProcess";
-            errs.push(FieldError::invalid(at.child(&FIELD.join(".")), container_value, detail));
+            errors.push(FieldError::invalid(container_path.child(&FIELD.join(".")), container_value, detail));
         }
         total += 1;
         on_host += usize::from(host_process(container).or(host_process(spec)) == Some(true));
     }
 
     if on_host > 0 && on_host < total {
-        errs.push(FieldError::invalid(path, "", "if any container is a hostProcess container, all must be"));
+        errors.push(FieldError::invalid(path, "", "if any container is a hostProcess container, all must be"));
     }
     if on_host > 0 && !flag(spec, "hostNetwork") {
         let detail = "must be true if the pod has hostProcess containers";
-        errs.push(FieldError::invalid(path.child("hostNetwork"), false, detail));
+        errors.push(FieldError::invalid(path.child("hostNetwork"), false, detail));
     }
 }

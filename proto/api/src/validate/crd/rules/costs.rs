@@ -18,10 +18,10 @@ pub(super) struct CostTotal {
 }
 
 impl CostTotal {
-    pub fn add(&mut self, at: Path, cost: u64) {
+    pub fn add(&mut self, path: Path, cost: u64) {
         self.units = self.units.saturating_add(cost);
         if cost >= ALL_UNITS_MAX / 100 {
-            self.most_expensive.push((cost, at));
+            self.most_expensive.push((cost, path));
             self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
             self.most_expensive.truncate(NAMED_MAX);
         }
@@ -32,7 +32,7 @@ impl CostTotal {
         let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
         let Some(message) = exceeds(subject, self.units, ALL_UNITS_MAX) else { return Vec::new() };
         let part = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        let parts = self.most_expensive.into_iter().map(|(_, at)| FieldError::forbidden(at, part));
+        let parts = self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, part));
         parts.chain([FieldError::forbidden(schema, message)]).collect()
     }
 }

@@ -24,31 +24,33 @@ const BYTES_MAX: usize = 256 << 10;
 const PROBLEMS_MAX: usize = 100;
 
 /// Appends rule errors for schemas that are otherwise valid.
-pub(super) fn check(errs: &mut Errors, schemas: &[(&Value, Path)]) {
+pub(super) fn check(errors: &mut Errors, schemas: &[(&Value, Path)]) {
     if !schemas.iter().any(|(schema, _)| has_rules(schema)) {
         return;
     }
+
     let size: usize = schemas.iter().map(|(schema, _)| bytes(schema)).sum();
     if let Some((_, path)) = schemas.first().filter(|_| size > BYTES_MAX) {
-        return errs.push(FieldError::too_long(path.child(RULES), BYTES_MAX));
+        return errors.push(FieldError::too_long(path.child(RULES), BYTES_MAX));
     }
-    let errors = BatchCompiler::enter(|compiler| {
+
+    let validated = BatchCompiler::enter(|compiler| {
         schemas.iter().flat_map(|(schema, path)| validate_schema(compiler, schema, path)).collect::<Errors>()
     });
-    match errors {
-        Ok(errors) => errs.extend(errors),
-        Err(reason) => errs.extend(schemas.first().map(|(_, path)| FieldError::internal(path, reason))),
+    match validated {
+        Ok(rule_errors) => errors.extend(rule_errors),
+        Err(reason) => errors.extend(schemas.first().map(|(_, path)| FieldError::internal(path, reason))),
     }
 }
 
 fn validate_schema(compiler: &BatchCompiler, schema: &Value, path: &Path) -> Errors {
-    let mut validator = RuleValidator { compiler, forms: Vec::new(), errs: Vec::new(), total: CostTotal::default() };
+    let mut validator = RuleValidator { compiler, forms: Vec::new(), errors: Vec::new(), total: CostTotal::default() };
     validator.schema(
         schema,
         path,
         NodeContext { declared: None, cardinality: Some(1), uncorrelated: None, is_object: true },
     );
-    let mut errors = [validator.forms, validator.errs].concat();
+    let mut errors = [validator.forms, validator.errors].concat();
     errors.truncate(PROBLEMS_MAX);
     errors.extend(validator.total.errors(path));
     errors
@@ -89,7 +91,7 @@ struct RuleValidator<'r> {
     compiler: &'r BatchCompiler,
     /// Errors in rule fields. Rules of enclosing schemas are then not compiled.
     forms: Errors,
-    errs: Errors,
+    errors: Errors,
     total: CostTotal,
 }
 
@@ -102,9 +104,9 @@ impl RuleValidator<'_> {
         let context = NodeContext { declared: context.declared.or(root_type.as_ref()), ..context };
         self.parts(schema, path, context);
 
-        let at = path.child(RULES);
+        let rules_path = path.child(RULES);
         for (i, rule) in rules.iter().enumerate() {
-            rule_fields::check(&mut self.forms, schema, rule, &at.index(i));
+            rule_fields::check(&mut self.forms, schema, rule, &rules_path.index(i));
         }
         if rules.is_empty() || self.forms.len() > before {
             return;
@@ -112,11 +114,11 @@ impl RuleValidator<'_> {
 
         let Some(declared) = context.declared else {
             let reason = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to convert structural schema to CEL declarations";
-            return self.errs.push(FieldError::internal(at, reason));
+            return self.errors.push(FieldError::internal(rules_path, reason));
         };
         for (i, rule) in rules.iter().enumerate() {
-            if self.errs.len() < PROBLEMS_MAX {
-                self.rule(rule, &at.index(i), declared, &context);
+            if self.errors.len() < PROBLEMS_MAX {
+                self.rule(rule, &rules_path.index(i), declared, &context);
             }
         }
     }
@@ -146,7 +148,7 @@ impl RuleValidator<'_> {
         }
     }
 
-    fn rule(&mut self, rule: &Value, at: &Path, declared: &Declared, context: &NodeContext<'_>) {
+    fn rule(&mut self, rule: &Value, path: &Path, declared: &Declared, context: &NodeContext<'_>) {
         let self_type = declared.kind();
         let old = if flag(rule, "optionalOldSelf") { Type::optional(self_type.clone()) } else { self_type.clone() };
         let names: Declarations<'_> = vec![(SELF.into(), self_type), (OLD.into(), old)];
@@ -160,13 +162,13 @@ impl RuleValidator<'_> {
         let is_transition = match (error, analyzed) {
             (None, Ok(analyzed)) => {
                 let times = context.cardinality.unwrap_or(REQUEST_BYTES / (declared.bytes_min + 1));
-                self.costs("estimated rule cost", at.child("rule"), analyzed.cost_max.saturating_mul(times));
-                self.message(rule, at, declared, &names);
+                self.costs("estimated rule cost", path.child("rule"), analyzed.cost_max.saturating_mul(times));
+                self.message(rule, path, declared, &names);
                 analyzed.mentions(OLD)
             }
             (error, _) => {
                 let error = error.unwrap_or_default();
-                self.errs.push(FieldError::invalid(at.child("rule"), rule_fields::shown(rule), error));
+                self.errors.push(FieldError::invalid(path.child("rule"), rule_fields::shown(rule), error));
                 false
             }
         };
@@ -174,34 +176,35 @@ impl RuleValidator<'_> {
         if is_transition && let Some(within) = context.uncorrelated {
             let within = String::from(within);
             let detail = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {within}");
-            self.errs.push(FieldError::invalid(at.child("rule"), text(rule, "rule"), detail));
+            self.errors.push(FieldError::invalid(path.child("rule"), text(rule, "rule"), detail));
         }
         if !is_transition && let Some(optional) = some(rule, "optionalOldSelf") {
             let detail = "may not be set if oldSelf is not used in rule";
-            self.errs.push(FieldError::invalid(at.child("optionalOldSelf"), optional.clone(), detail));
+            self.errors.push(FieldError::invalid(path.child("optionalOldSelf"), optional.clone(), detail));
         }
     }
 
     /// Validates the rule's `messageExpression`.
-    fn message(&mut self, rule: &Value, at: &Path, declared: &Declared, names: &Declarations<'_>) {
+    fn message(&mut self, rule: &Value, path: &Path, declared: &Declared, names: &Declarations<'_>) {
         let expression = text(rule, "messageExpression");
-        let at = at.child("messageExpression");
+        let expression_path = path.child("messageExpression");
         if expression.is_empty() {
             return;
         }
+
         let error = match self.compiler.analyze(expression, names, declared) {
             Err(reason) => format!("messageExpression compilation failed: {reason}"),
             Ok(analyzed) if matches!(analyzed.kind, Type::String | Type::Dyn) => {
-                return self.costs("estimated messageExpression cost", at, analyzed.cost_max);
+                return self.costs("estimated messageExpression cost", expression_path, analyzed.cost_max);
             }
             Ok(_) => "messageExpression must evaluate to a string".to_string(),
         };
-        self.errs.push(FieldError::invalid(at, rule_fields::shown(rule), error));
+        self.errors.push(FieldError::invalid(expression_path, rule_fields::shown(rule), error));
     }
 
-    fn costs(&mut self, subject: &str, at: Path, cost: u64) {
-        self.errs.extend(exceeds(subject, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&at, reason)));
-        self.total.add(at, cost);
+    fn costs(&mut self, subject: &str, path: Path, cost: u64) {
+        self.errors.extend(exceeds(subject, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&path, reason)));
+        self.total.add(path, cost);
     }
 }
 

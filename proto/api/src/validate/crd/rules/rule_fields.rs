@@ -6,42 +6,42 @@ use skiff_json::{Value, json};
 
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-pub(super) fn check(errs: &mut Errors, schema: &Value, rule: &Value, at: &Path) {
+pub(super) fn check(errors: &mut Errors, schema: &Value, rule: &Value, path: &Path) {
     let expression = text(rule, "rule").trim();
     let message = text(rule, "message");
     if expression.is_empty() {
-        errs.push(FieldError::required(at.child("rule"), "rule is not specified"));
+        errors.push(FieldError::required(path.child("rule"), "rule is not specified"));
     } else if !message.is_empty() && message.trim().is_empty() {
-        errs.push(FieldError::invalid(at.child("message"), message, "message must be non-empty if specified"));
+        errors.push(FieldError::invalid(path.child("message"), message, "message must be non-empty if specified"));
     } else if has_line_breaks(message.trim()) {
-        errs.push(FieldError::invalid(at.child("message"), message, "message must not contain line breaks"));
+        errors.push(FieldError::invalid(path.child("message"), message, "message must not contain line breaks"));
     } else if has_line_breaks(expression) && message.is_empty() {
         let detail = "message must be specified if rule contains line breaks";
-        errs.push(FieldError::required(at.child("message"), detail));
+        errors.push(FieldError::required(path.child("message"), detail));
     }
 
     let expression = text(rule, "messageExpression");
     if !expression.is_empty() && expression.trim().is_empty() {
         let detail = "messageExpression must be non-empty if specified";
-        errs.push(FieldError::required(at.child("messageExpression"), detail));
+        errors.push(FieldError::required(path.child("messageExpression"), detail));
     }
     if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|known| reason == known)) {
-        errs.push(FieldError::not_supported(at.child("reason"), reason.clone(), &REASONS));
+        errors.push(FieldError::not_supported(path.child("reason"), reason.clone(), &REASONS));
     }
 
     let field = text(rule, "fieldPath");
-    let at = at.child("fieldPath");
+    let field_path = path.child("fieldPath");
     if field.is_empty() {
         return;
     }
     if field.trim().is_empty() {
-        errs.push(FieldError::invalid(&at, field, "fieldPath must be non-empty if specified"));
+        errors.push(FieldError::invalid(&field_path, field, "fieldPath must be non-empty if specified"));
     }
     if has_line_breaks(field) {
-        errs.push(FieldError::invalid(&at, field, "fieldPath must not contain line breaks"));
+        errors.push(FieldError::invalid(&field_path, field, "fieldPath must not contain line breaks"));
     }
     if !resolves(field, schema) {
-        errs.push(FieldError::invalid(&at, field, "fieldPath must be a valid path"));
+        errors.push(FieldError::invalid(&field_path, field, "fieldPath must be a valid path"));
     }
 }
 

@@ -5,9 +5,9 @@ use skiff_json::json;
 
 /// The errors for a schema, as path and message.
 fn errors(schema: &Value) -> Vec<(String, String)> {
-    let mut errs = Vec::new();
-    check(&mut errs, &[(schema, Path::new("s"))]);
-    errs.iter().map(|error| (error.field.clone(), error.body())).collect()
+    let mut errors = Vec::new();
+    check(&mut errors, &[(schema, Path::new("s"))]);
+    errors.iter().map(|error| (error.field.clone(), error.body())).collect()
 }
 
 /// Asserts one error with this path and message fragment, or none.
@@ -49,8 +49,8 @@ const AT: &str = ".properties[spec].x-kubernetes-validations[0]";
 #[test]
 fn rules_are_typed_by_their_schema() {
     let check = |rule: &str, message: Option<&str>| {
-        let at = format!("{AT}.rule");
-        expect(&with_rule(json!({"rule": rule})), message.map(|message| (at.as_str(), message)));
+        let path = format!("{AT}.rule");
+        expect(&with_rule(json!({"rule": rule})), message.map(|message| (path.as_str(), message)));
     };
     check("self.count > 1 && self.name.startsWith('a') && !has(self.inner.a__dash__b)", None);
     check("self.__namespace__ != '' && self.namespace != ''", None);
@@ -99,7 +99,7 @@ fn root_objects_expose_name_fields() {
 fn validates_rule_fields() {
     let check = |rule: Value, expected: Option<(&str, &str)>| {
         let expected = expected.map(|(key, message)| (format!("{AT}.{key}"), message));
-        expect(&with_rule(rule), expected.as_ref().map(|(at, message)| (at.as_str(), *message)));
+        expect(&with_rule(rule), expected.as_ref().map(|(path, message)| (path.as_str(), *message)));
     };
     check(json!({"rule": "true", "reason": "FieldValueInvalid", "fieldPath": ".inner['a-b']"}), None);
     check(json!({"rule": " "}), Some(("rule", "Required value: rule is not specified")));
@@ -144,11 +144,11 @@ fn old_self_requires_correlatable_items() {
         let message = "Invalid value: \"self.k == oldSelf.k\": oldSelf cannot be used on the uncorrelatable portion of the schema within s.properties[l]";
         expect(&schema, expected.map(|place| (place, message)));
     };
-    let at = ".properties[l].items.x-kubernetes-validations[0].rule";
+    let path = ".properties[l].items.x-kubernetes-validations[0].rule";
     check(json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]}), None);
-    check(json!({"x-kubernetes-list-type": "atomic"}), Some(at));
-    check(json!({"x-kubernetes-list-type": "set"}), Some(at));
-    check(json!({}), Some(at));
+    check(json!({"x-kubernetes-list-type": "atomic"}), Some(path));
+    check(json!({"x-kubernetes-list-type": "set"}), Some(path));
+    check(json!({}), Some(path));
 }
 
 #[test]
@@ -158,11 +158,11 @@ fn enforces_cost_budget() {
     let of = |schema: Value| json!({"type": "object", "properties": {"x": schema}});
     let rule = |rule: &str| json!([{"rule": rule}]);
     expect(&of(text(rule("self.contains('a') && self.matches('^a+$')"))), None);
-    let at = ".properties[x].items.x-kubernetes-validations[0].rule";
+    let path = ".properties[x].items.x-kubernetes-validations[0].rule";
     // Both the number of strings and their length are bounded only by the request size.
     let told = errors(&of(list(text(rule("self.contains('a')")))));
     let places: Vec<&str> = told.iter().map(|(place, _)| place.trim_start_matches('s')).collect();
-    assert_eq!(places, [at, at, ""], "{told:?}");
+    assert_eq!(places, [path, path, ""], "{told:?}");
     assert!(
         told[0].1.starts_with("Forbidden: estimated rule cost exceeds budget by factor of more than 100x"),
         "{told:?}"
