@@ -17,6 +17,7 @@ pub mod limiter;
 pub mod log;
 pub mod memory;
 pub mod metrics;
+mod moved_targets;
 pub mod polling;
 pub mod process;
 pub mod recorded;

@@ -3,6 +3,7 @@
 //! The newest lines are also kept in memory, because stderr may lead to a terminal or a pipe that cannot be read back.
 
 use crate::escape::Escape as _;
+use crate::moved_targets::with_present_paths;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -26,7 +27,9 @@ pub fn init() {
 }
 
 fn initial_filter() -> EnvFilter {
-    EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| DEFAULT_FILTER.into())
+    let configured = std::env::var("SKIFF_LOG").ok();
+    let parsed = configured.and_then(|directives| EnvFilter::try_new(with_present_paths(&directives)).ok());
+    parsed.unwrap_or_else(|| DEFAULT_FILTER.into())
 }
 
 /// The filter in force, in the syntax of `SKIFF_LOG`.
@@ -37,7 +40,7 @@ pub fn filter() -> String {
 /// Replaces the filter until the process restarts. `None` restores the one that it started with.
 pub fn set_filter(directives: Option<&str>) -> anyhow::Result<()> {
     let filter = match directives {
-        Some(directives) => EnvFilter::try_new(directives)?,
+        Some(directives) => EnvFilter::try_new(with_present_paths(directives))?,
         None => initial_filter(),
     };
     let handle = FILTER.get().ok_or_else(|| anyhow::anyhow!("this process has no log"))?;
