@@ -62,6 +62,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/compose/images.rs", &["Id", "Volumes", "rootfs"]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
+    ("controller/apiserver/src/components/openapi/", &[]),
     ("controller/apiserver/src/handlers/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
     ("controller/apiserver/src/components/aggregate/discovery.rs", &["serverRelativeURL"]),
