@@ -100,9 +100,9 @@ fn progress_text(PullProgress { bytes, bytes_total, .. }: PullProgress) -> Optio
 pub fn peer_summary(progress: PullProgress) -> String {
     match progress.layers_from_peers {
         0 => String::new(),
-        peer_bytes => {
+        from_peers => {
             format!(
-                " {peer_bytes} of {} came from other nodes.",
+                " {from_peers} of {} came from other nodes.",
                 skiff_types::plural::count(progress.layers_total, "layer")
             )
         }
