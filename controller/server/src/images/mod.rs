@@ -10,6 +10,7 @@ pub(crate) mod catalog;
 mod naming;
 mod registry_api;
 mod replicate;
+mod retained;
 
 use crate::ServerState;
 use replicate::record;
@@ -56,7 +57,7 @@ async fn publish(
         records.push(record(server, &name, &manifest).await?);
     }
 
-    catalog::put(&server.store, &records).await?;
+    retained::put(server, &records).await?;
     drop(entering);
     replicate::wait_for_replication(server, &records).await;
     Ok(records)
@@ -191,7 +192,10 @@ pub async fn send(
     server: &Arc<ServerState>,
     request: pb::ImageRequest,
 ) -> Result<mpsc::Receiver<pb::ImageChunk>, NodeApiError> {
-    let name = ImageName::parse(&request.reference).map_err(rejected)?.to_string();
+    let mut name = ImageName::parse(&request.reference).map_err(rejected)?;
+    // The tag beside a digest may have moved, so the receiver must not store the image under it.
+    name.tag = name.tag.filter(|_| name.digest.is_none());
+    let name = name.to_string();
     let root = find(server, &request.reference).await?.ok_or_else(|| rejected(not_found(&request.reference)))?;
 
     let sent = match request.architecture.as_str() {

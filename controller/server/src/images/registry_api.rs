@@ -5,7 +5,7 @@
 //! registries are cluster-scoped.
 
 use super::replicate::record;
-use super::{catalog, replicate};
+use super::{catalog, replicate, retained};
 use crate::ServerState;
 use axum::body::Body;
 use axum::response::Response;
@@ -48,7 +48,7 @@ impl NameStore for CatalogNames {
     async fn put(&self, entry: NameEntry) -> Result<(), String> {
         let record = record(&self.server, &entry.name, &entry.manifest).await.map_err(|error| error.to_string())?;
         let records = [record];
-        catalog::put(&self.server.store, &records).await.map_err(|error| error.to_string())?;
+        retained::put(&self.server, &records).await.map_err(|error| error.to_string())?;
         replicate::wait_for_replication(&self.server, &records).await;
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! case a source server was unavailable.
 
 use super::catalog::{self, PREFIX};
-use super::{blocking, naming};
+use super::{blocking, naming, retained};
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_client::grpc;
@@ -21,6 +21,8 @@ use tonic::transport::Channel;
 
 /// Resync interval.
 pub const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the leader looks for retained images that nothing uses, besides after each change of the catalog.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(300);
 /// How long an import waits for replication to the other servers.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
 const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,7 +39,12 @@ pub async fn run(server: Arc<ServerState>) -> TaskResult {
 
 /// Reconciles on catalog changes until the watch closes.
 async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
+    let mut next_release = Instant::now();
     loop {
+        if Instant::now() >= next_release && server.store.leadership().borrow().is_leader() {
+            retained::release_unused(server).await?;
+            next_release = Instant::now() + RELEASE_INTERVAL;
+        }
         reconcile(server).await?;
 
         let next_look = tokio::time::Instant::now() + RESYNC_INTERVAL;
@@ -45,7 +52,11 @@ async fn follow(server: &Arc<ServerState>, mut watcher: Watcher) -> TaskResult {
             match tokio::time::timeout_at(next_look, watcher.next()).await {
                 // A progress notification.
                 Ok(Ok(batch)) if batch.events.is_empty() => continue,
-                Ok(Ok(_)) | Err(_) => break,
+                Ok(Ok(_)) => {
+                    next_release = Instant::now();
+                    break;
+                }
+                Err(_) => break,
                 Ok(Err(_)) => return Ok(()),
             }
         }
