@@ -3,7 +3,7 @@
 use crate::names::for_path;
 use crate::output::Context;
 use crate::record::{Bind, Place};
-use crate::{claims, earlier, files};
+use crate::{claims, code_folders, earlier, files};
 use skiff_folders::is_system_path;
 use skiff_json::Value;
 use skiff_types::meta;
@@ -68,7 +68,10 @@ impl Request<'_> {
         let bind = match recorded.or_else(|| self.adopt(context)) {
             Some(bind) => self.confirm(context, bind),
             None => match self.choose(context)? {
-                Some(bind) => bind,
+                Some(bind) => {
+                    self.record_mount_time(context);
+                    bind
+                }
                 None => return Ok(None),
             },
         };
@@ -77,6 +80,21 @@ impl Request<'_> {
         context.result.bind_sources.push(self.source.to_owned());
         self.warn_of_volumes_below(context, &bind);
         Ok(Some(bind))
+    }
+
+    fn record_mount_time(&self, context: &mut Context<'_>) {
+        if let Some(now) = context.settings.started_at {
+            context.result.record.mounted_at.insert(self.key(&context.project.dir), now);
+        }
+    }
+
+    /// Whether this source has a new edition of the code at the recorded path, which is on this machine.
+    fn has_new_code(&self, context: &Context<'_>, bind: &Bind) -> bool {
+        let mounted_at = context.result.record.mounted_at.get(&self.key(&context.project.dir));
+        let Some(&mounted_at) = mounted_at.filter(|_| bind.source != self.source) else { return false };
+
+        // A folder that cannot be read may have data, and the caller reports that it stays.
+        code_folders::is_new_edition(self.source, &bind.source, mounted_at).unwrap_or(false)
     }
 
     /// The place that a release without records chose.
@@ -138,6 +156,14 @@ impl Request<'_> {
                 let is_here = settings.own_node.as_ref() == Some(node);
                 let stays = format!("{} on the node {node}", bind.source.display());
                 if is_here && !self.is_written(context) && self.source.exists() {
+                    bind.source = self.source.to_owned();
+                } else if is_here && self.has_new_code(context, &bind) {
+                    context.warn(format!(
+                        "{shown} takes the place of {}, because no service has written there",
+                        bind.source.display()
+                    ));
+                    context.result.record.code_folders.insert(self.key(&context.project.dir));
+                    self.record_mount_time(context);
                     bind.source = self.source.to_owned();
                 } else if is_here && bind.source != self.source && matches!(bind.source.try_exists(), Ok(false)) {
                     let problem = format!("the data of {shown} was in {stays}; if you moved it, pass --rebind {shown}");

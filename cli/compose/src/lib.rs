@@ -11,9 +11,11 @@
 
 mod binds;
 mod claims;
+mod code_folders;
 mod colocation;
 mod container;
 mod convert;
+pub mod copies;
 mod devices;
 mod earlier;
 mod fields;
@@ -24,7 +26,9 @@ mod merge;
 mod names;
 mod network;
 mod one_off;
+mod origin;
 mod output;
+pub mod pins;
 mod ports;
 mod record;
 mod security;
@@ -45,9 +49,10 @@ pub use load::{Project, Source};
 pub use merge::absolute;
 pub use names::{
     DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, ONE_OFF_LABEL, PROJECT_LABEL,
-    RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, dns_label,
+    RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, api_version, dns_label, hash,
 };
 pub use one_off::OneOff;
+pub use origin::{Origin, repository_id};
 pub use output::{Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
 pub use record::{Place, Record};
 pub use skiff_folders::is_system_path;

@@ -39,6 +39,16 @@ pub fn for_path(service: &str, path: &str) -> String {
     dns_label(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-"))
 }
 
+/// The `apiVersion` of a kind that a project has.
+pub fn api_version(kind: &str) -> &'static str {
+    match kind {
+        "Deployment" | "DaemonSet" => "apps/v1",
+        "Job" => "batch/v1",
+        "NetworkPolicy" | "Ingress" => "networking.k8s.io/v1",
+        _ => "v1",
+    }
+}
+
 /// The labels that select a service's pods.
 pub fn selector(project: &str, service: &str) -> Value {
     json!({PROJECT_LABEL: project, SERVICE_LABEL: service})

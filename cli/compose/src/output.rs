@@ -2,13 +2,14 @@
 
 use crate::fields::Fields;
 use crate::load::Project;
-use crate::names::{PROJECT_LABEL, selector};
+use crate::names::{PROJECT_LABEL, api_version, selector};
 use crate::record::Record;
 use anyhow::{bail, ensure};
 use skiff_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 /// The label that selects one node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -46,6 +47,8 @@ pub struct Settings {
     pub deployed: Vec<Value>,
     /// A random number for this deployment. Without one, the manifests are the same each time.
     pub nonce: Option<u32>,
+    /// When this deployment began.
+    pub started_at: Option<SystemTime>,
     /// The addresses of the nodes, including those from which they connect to pods.
     pub node_addresses: BTreeMap<IpAddr, String>,
 }
@@ -89,6 +92,8 @@ pub struct Service {
     pub image_volumes: Vec<(String, String)>,
     /// The other `VOLUME`s, which are in a folder or volume that may have data of its own.
     pub mounted_image_volumes: Vec<String>,
+    /// Whether a failed update returns to the previous release.
+    pub rolls_back: bool,
 }
 
 /// The image of one service.
@@ -259,17 +264,10 @@ impl<'p> Context<'p> {
 
     /// An object of the project, or of one of its services, with the fields of `content`.
     pub fn object(&self, kind: &str, name: &str, service: Option<&str>, content: Value) -> Value {
-        let version = match kind {
-            "Deployment" | "DaemonSet" => "apps/v1",
-            "Job" => "batch/v1",
-            "NetworkPolicy" | "Ingress" => "networking.k8s.io/v1",
-            _ => "v1",
-        };
-
         let project = &self.project.name;
         let labels = service.map_or_else(|| json!({PROJECT_LABEL: project}), |service| selector(project, service));
         let metadata = json!({"name": name, "namespace": self.settings.namespace, "labels": labels});
-        let mut object = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
+        let mut object = json!({"apiVersion": api_version(kind), "kind": kind, "metadata": metadata});
 
         for (key, value) in content.as_object().into_iter().flatten() {
             object[key] = value.clone();

@@ -1,11 +1,13 @@
 //! The choices of earlier deployments, which the cluster stores so that a project's data stays where it is.
 //!
-//! Anyone who may edit the project's namespace can write the record, so no path in it is ever read on this machine.
+//! Anyone who may edit the project's namespace can write the record, so no file that it names ever leaves this machine.
 
+use crate::origin::Origin;
 use serde::{Deserialize, Serialize};
 use skiff_json::Value;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -31,6 +33,25 @@ pub struct Record {
     pub storage_class: Option<String>,
     /// Whether Traefik's labels become Ingresses.
     pub has_ingresses: bool,
+    /// Where the last deployment came from.
+    pub origin: Option<Origin>,
+    /// When each bind mount on a node got its present path, by its key in `binds`.
+    pub mounted_at: BTreeMap<String, SystemTime>,
+    /// The keys of the writable bind mounts that have followed the project to a new folder, because they hold code.
+    pub code_folders: BTreeSet<String>,
+}
+
+impl Record {
+    /// The origin, which for a record without one follows from a relative bind mount.
+    pub fn origin(&self) -> Option<Origin> {
+        let folder_above = |(key, bind): (&String, &Bind)| {
+            let is_below = Path::new(key).is_relative() && bind.source.ends_with(key);
+            bind.source.ancestors().nth(Path::new(key).iter().count()).filter(|_| is_below).map(Path::to_owned)
+        };
+        self.origin
+            .clone()
+            .or_else(|| Some(Origin { dir: self.binds.iter().find_map(folder_above)?, ..Origin::default() }))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,6 +10,8 @@ use skiff_json::{Value, json};
 
 /// On a pod template: changes with each `up --force-recreate`.
 const RECREATIONS: &str = "compose.skiff.dev/recreations";
+/// On a workload of printed manifests, which no `up` watches.
+const ROLLBACK_ON_FAILURE: &str = "skiff.dev/rollback-on-failure";
 const JOB_RETRIES: u32 = 6;
 
 /// Reads the number of pods, on which the kinds of their volumes depend.
@@ -28,7 +30,7 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
     placement(context, draft, deploy.mapping("placement")?)?;
     annotations(context, draft)?;
     deploy.take("replicas");
-    update_order(context, draft, &mut deploy)?;
+    update_config(context, draft, &mut deploy)?;
     let mode = deploy.text("mode")?;
 
     let mut policy = deploy.mapping("restart_policy")?;
@@ -49,7 +51,7 @@ fn container(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(Op
 }
 
 /// A service that has data stops first in any case.
-fn update_order(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Fields) -> anyhow::Result<()> {
+fn update_config(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Fields) -> anyhow::Result<()> {
     let mut update = deploy.mapping("update_config")?;
     match update.text("order")?.as_deref() {
         Some("stop-first") if draft.replicas == 1 => draft.is_exclusive = true,
@@ -58,6 +60,15 @@ fn update_order(context: &mut Context<'_>, draft: &mut Draft, deploy: &mut Field
             update.rest.insert("order".into(), Value::Null);
         }
         None => {}
+    }
+
+    match update.text("failure_action")?.as_deref() {
+        Some("rollback") => draft.service.rolls_back = true,
+        None | Some("pause") => {}
+        Some("continue") => {
+            update.rest.insert("failure_action".into(), Value::Null);
+        }
+        Some(other) => bail!("{}: {other:?} is not rollback, pause or continue", update.at("failure_action")),
     }
 
     for key in update.rest.keys() {
@@ -142,6 +153,9 @@ pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<(
 
     let mut workload = context.object(kind, &name, Some(&name), json!({"spec": spec}));
     workload["metadata"]["annotations"][colocation::OWN_HASH] = own_hash.into();
+    if draft.service.rolls_back && context.settings.prints_manifests && kind != "Job" {
+        workload["metadata"]["annotations"][ROLLBACK_ON_FAILURE] = "true".into();
+    }
     if !draft.service.depends_on.is_empty() {
         workload["metadata"]["annotations"][DEPENDS_ON_ANNOTATION] =
             skiff_json::to_string(&draft.service.depends_on)?.into();

@@ -4,6 +4,7 @@ use super::objects::Objects;
 use anyhow::Context as _;
 use skiff_compose::dns_label;
 use skiff_json::Value;
+use skiff_runtime::image::ImageName;
 use skiff_types::{compose, meta};
 
 #[derive(Clone)]
@@ -103,6 +104,14 @@ impl Container {
 
     pub fn restarts(&self) -> u64 {
         self.status()["restartCount"].as_u64().unwrap_or(0)
+    }
+
+    /// The digest that its node has started, in the repository of `image`.
+    pub fn image_digest(&self, image: &str) -> Option<String> {
+        let started = ImageName::parse(self.status()["imageID"].as_str()?).ok()?;
+        let is_same_repository = started.family() == ImageName::parse(image).ok()?.family();
+
+        started.digest.filter(|_| is_same_repository).map(|digest| digest.to_string())
     }
 
     /// The exit code, if it will not restart.

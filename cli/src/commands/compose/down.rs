@@ -3,7 +3,10 @@
 use super::containers::specs;
 use super::lifecycle::{self, StopArgs};
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, claims_of, service, template};
+use super::project::ProjectArgs;
+use super::releases::Releases;
 use super::removal::{self, Fate, Purpose, Removal};
+use super::survey::Survey;
 use super::{helper, record::StoredRecord};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -22,14 +25,18 @@ pub struct DownArgs {
     pub stop: StopArgs,
 }
 
-/// `declared` has the PVCs of the file's own named volumes, if the file is readable.
-pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>>) -> anyhow::Result<()> {
+/// It also works without a readable file.
+pub async fn run(objects: &Objects, project: &ProjectArgs, args: DownArgs) -> anyhow::Result<()> {
     let StopArgs { services, timeout, waiting } = args.stop;
+    let declared = project.load().ok().map(|file| file.own_claims(&project.profile));
+    waiting.lock(objects, "down").await?;
+    project.ensure_is_deployed_project(objects, &Survey::load(objects).await?).await?;
+
     let (live_workloads, mut parts, mut claims) =
         tokio::try_join!(objects.list(&WORKLOADS), objects.list(&PARTS), objects.list(&[CLAIM]))?;
     if live_workloads.is_empty() && parts.is_empty() && claims.is_empty() {
         eprintln!("the project {} has nothing in the namespace {}", objects.project, objects.api.namespace);
-        return Ok(());
+        return Releases::delete_all(objects).await;
     }
 
     let workloads = lifecycle::select(&live_workloads, &services);
@@ -48,6 +55,9 @@ pub async fn run(objects: &Objects, args: DownArgs, declared: Option<Vec<String>
     waiting.remove(objects, &workloads).await?;
     waiting.remove_quietly(objects, &helper::leftovers(objects).await?).await?;
     waiting.remove(objects, &parts).await?;
+    if services.is_empty() {
+        Releases::delete_all(objects).await?;
+    }
 
     let mounted = if args.volumes { mounted_claims(objects).await? } else { Vec::new() };
     let removal = Removal { deletes_volumes: args.volumes, declared, mounted };

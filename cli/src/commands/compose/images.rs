@@ -1,4 +1,4 @@
-//! `skiff compose pull` and `build`. Also reads each image's ID, volumes and health check before a deployment.
+//! `skiff compose pull` and `build`. Also reads each image's digest and settings before a deployment.
 
 use super::containers::{self, specs};
 use super::helper;
@@ -8,12 +8,14 @@ use super::survey::Survey;
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
+use skiff_compose::pins::DIGEST;
 use skiff_compose::{Build, Conversion, Image, Record, dns_label};
 use skiff_json::{Value, json};
+use skiff_proto::fleet::ImageRecord;
 use skiff_runtime::image::ImageName;
 use skiff_types::compose::{IMAGE_FIELDS, IMAGE_IDS, INSPECT_COMMAND};
 use skiff_types::meta;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const PULLS_MAX: usize = 4;
 const CLUSTER_PREFIX: &str = "skiff.local/";
@@ -85,10 +87,11 @@ pub async fn pull(project: &ProjectArgs, args: PullArgs) -> anyhow::Result<()> {
 
     let before = survey.stored.record.images.clone();
     let flags = ImageArgs { pull: Some("always".into()), ..ImageArgs::default() };
-    let failures = flags.inspect_all(objects, &conversion, &mut survey.stored.record, args.progress).await;
+    let failures =
+        flags.inspect_all(objects, &conversion, &survey.nodes, &mut survey.stored.record, args.progress).await;
     survey.stored.save(objects).await?;
     for (name, image) in survey.stored.record.images.iter().filter(|_| !args.progress.quiet) {
-        if before.get(name) != Some(image) {
+        if before.get(name).is_none_or(|old| old["Id"] != image["Id"]) {
             outln!("{name} is now {}", meta::str_at(image, &["Id"]));
         }
     }
@@ -131,10 +134,81 @@ fn full_name(image: &str) -> String {
     ImageName::parse(image).map_or_else(|_| image.to_owned(), |name| name.to_string())
 }
 
-/// The IDs in the cluster's registry by full name. A user who may not list them has the nodes inspect each image.
-async fn cluster_images(objects: &Objects) -> BTreeMap<String, String> {
+/// The images in the cluster's registry.
+pub struct ClusterImages(Vec<ImageRecord>);
+
+impl ClusterImages {
+    pub fn get(&self, image: &str) -> Option<&ImageRecord> {
+        let name = full_name(image);
+        self.0.iter().find(|record| record.reference == name)
+    }
+
+    /// Whether it has a pinned image under any name of its repository.
+    fn has_pinned(&self, image: &str) -> bool {
+        let Ok(name) = ImageName::parse(image) else { return false };
+        let is_in_repository = |record: &ImageRecord| {
+            ImageName::parse(&record.reference).is_ok_and(|other| other.family() == name.family())
+        };
+
+        let digest = name.digest.as_ref().map(|digest| digest.as_str());
+        self.0.iter().any(|record| Some(record.manifest.as_str()) == digest && is_in_repository(record))
+    }
+}
+
+/// A user who may not list them gets none, and has the nodes inspect each image.
+pub async fn cluster_images(objects: &Objects) -> ClusterImages {
     let listed = objects.api.images().await.inspect_err(|error| tracing::debug!("cannot list the images: {error:#}"));
-    listed.into_iter().flatten().map(|image| (image.reference, image.digest)).collect()
+    ClusterImages(listed.unwrap_or_default())
+}
+
+/// Fails unless each image that does not run yet is in the cluster, or can be pulled.
+pub async fn ensure_available(
+    objects: &Objects,
+    conversion: &Conversion,
+    live: &[Value],
+    progress: ProgressArgs,
+) -> anyhow::Result<()> {
+    let stored = cluster_images(objects).await;
+    let is_deployed = |image: &str| live.iter().map(template).flat_map(specs).any(|spec| spec["image"] == image);
+
+    for workload in conversion.objects().filter(|workload| workload["spec"]["replicas"] != 0) {
+        for spec in specs(template(workload)) {
+            let image = meta::str_at(spec, &["image"]);
+            if is_deployed(image) || stored.has_pinned(image) {
+                continue;
+            }
+
+            let _step = progress.step(format!("pulling {image}"));
+            let policy = if spec["imagePullPolicy"] == "Never" { "Never" } else { "IfNotPresent" };
+            from_node(objects, image, policy, workload).await.with_context(|| format!("the image {image}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives the images that the cluster's registry has their digests in the record.
+fn record_digests(stored: &ClusterImages, conversion: &Conversion, nodes: &[Value], record: &mut Record) {
+    let architectures: BTreeSet<_> = nodes.iter().filter_map(|node| meta::label(node, "kubernetes.io/arch")).collect();
+
+    for image in &conversion.images {
+        let Some(found) = stored.get(&image.name).filter(|found| !found.manifest.is_empty()) else { continue };
+        let Some(recorded) = record.images.get_mut(&image.name) else { continue };
+        if recorded["Id"] != found.digest.as_str() {
+            continue;
+        }
+
+        // The cluster may have one platform of it, so that the other nodes pull theirs by the tag.
+        if architectures.len() > 1 && image.build.is_none() && !image.name.starts_with(CLUSTER_PREFIX) {
+            eprintln!(
+                "warning: {0} follows its tag, because the nodes have several architectures; to pin it, give its \
+                 digest in the file, or run `skiff image rm {0}`",
+                image.name
+            );
+            recorded[DIGEST] = Value::Null;
+        } else {
+            recorded[DIGEST] = found.manifest.as_str().into();
+        }
+    }
 }
 
 /// An image whose settings the record lacks.
@@ -158,10 +232,7 @@ impl ImageArgs {
     ) -> anyhow::Result<()> {
         for image in conversion.images.iter().filter(|_| !self.no_build) {
             let Some(build) = &image.build else { continue };
-            if self.build
-                || image.pull_policy == "build"
-                || !cluster_images(objects).await.contains_key(&full_name(&image.name))
-            {
+            if self.build || image.pull_policy == "build" || cluster_images(objects).await.get(&image.name).is_none() {
                 build_image(project, build, progress).await?;
             }
         }
@@ -173,6 +244,7 @@ impl ImageArgs {
         &self,
         objects: &Objects,
         conversion: &Conversion,
+        nodes: &[Value],
         record: &mut Record,
         progress: ProgressArgs,
     ) -> Vec<String> {
@@ -184,9 +256,10 @@ impl ImageArgs {
                 _ => "Always",
             };
 
-            let id = stored.get(&full_name(&image.name));
+            let id = stored.get(&image.name).map(|found| &found.digest);
             let is_current = record.images.get(&image.name).is_some_and(|known| match id {
                 Some(id) => known["Id"] == id.as_str(),
+                None if known.get(DIGEST).is_none() => false,
                 None => policy != "Always" && image.build.is_none() && !image.name.starts_with(CLUSTER_PREFIX),
             });
             let is_offline =
@@ -229,6 +302,8 @@ impl ImageArgs {
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
+
+        record_digests(&stored, conversion, nodes, record);
         failures
     }
 }
@@ -282,7 +357,12 @@ async fn from_node(objects: &Objects, image: &str, policy: &str, workload: &Valu
     pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = terms;
 
     helper::with_pod(objects, &pod, async |container| {
-        Ok(skiff_json::from_str(meta::str_at(container.status(), &["state", "terminated", "message"])).ok())
+        let message = meta::str_at(container.status(), &["state", "terminated", "message"]);
+        let mut description = skiff_json::from_str(message).ok().filter(Value::is_object);
+        if let Some(description) = &mut description {
+            description[DIGEST] = json!(container.image_digest(image));
+        }
+        Ok(description)
     })
     .await
 }

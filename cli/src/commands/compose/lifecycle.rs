@@ -30,7 +30,7 @@ pub struct StartArgs {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    waiting: WaitArgs,
+    pub waiting: WaitArgs,
 }
 
 pub fn dependencies(workload: &Value) -> Vec<(String, Condition)> {

@@ -1,10 +1,12 @@
 //! `skiff compose`: runs a Compose project on the cluster. `skiff_compose` does the conversion.
 
 mod attached;
+mod author;
 mod claims;
 mod config;
 mod containers;
 mod cp;
+mod deployment;
 mod down;
 mod earlier;
 mod exec;
@@ -13,6 +15,7 @@ mod helper;
 mod images;
 mod in_place;
 mod lifecycle;
+mod lock;
 mod logs;
 mod ls;
 mod objects;
@@ -23,6 +26,7 @@ mod project;
 mod ps;
 mod record;
 mod refresh;
+mod releases;
 mod removal;
 mod run;
 mod sites;
@@ -50,6 +54,8 @@ pub struct ComposeArgs {
 enum Command {
     Up(up::UpArgs),
     Down(down::DownArgs),
+    History(releases::list::HistoryArgs),
+    Rollback(releases::rollback::RollbackArgs),
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
     Exec(exec::ExecArgs),
@@ -76,11 +82,18 @@ enum Command {
 
 pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Up(args) => return up::run(&project, args).await,
+        Command::Up(args) => {
+            let objects = &project.connect()?;
+            return then_unlock(objects, up::run(objects, &project, args)).await;
+        }
         Command::Down(args) => {
-            // It also works without a readable file.
-            let declared = project.load().ok().map(|file| file.own_claims(&project.profile));
-            down::run(&project.connect_for(&args.stop.services).await?, args, declared).await?;
+            let objects = &project.connect_for(&args.stop.services).await?;
+            then_unlock(objects, down::run(objects, &project, args)).await?;
+        }
+        Command::History(args) => releases::list::run(&project.connect()?, &args).await?,
+        Command::Rollback(args) => {
+            let objects = &project.connect()?;
+            then_unlock(objects, releases::rollback::run(objects, &project, args)).await?;
         }
         Command::Ps(args) => ps::run(&project.connect()?, &args).await?,
         Command::Logs(mut args) => {
@@ -91,15 +104,20 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
             logs::run(&project.connect()?, &args).await?;
         }
         Command::Exec(args) => return exec::run(&project.connect()?, args).await,
-        Command::Run(args) => return run::run(&project, args).await,
+        Command::Run(args) => {
+            let objects = &project.connect()?;
+            return then_unlock(objects, run::run(objects, &project, args)).await;
+        }
         Command::Cp(args) => cp::run(&project.connect()?, args).await?,
         Command::Stop(args) => lifecycle::stop(&connect_to_stop(&project, &args.services).await?, &args).await?,
-        Command::Start(args) => lifecycle::start(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Start(args) => {
+            let objects = project.connect_for(&args.services).await?;
+            refresh::copies(&objects, &project, &args.services, args.waiting, "start").await;
+            lifecycle::start(&objects, &args).await?;
+        }
         Command::Restart(args) => {
             let objects = connect_to_stop(&project, &args.services).await?;
-            if let Err(error) = refresh::copies(&objects, &project, &args.services).await {
-                eprintln!("warning: the copies of mounted files stay as they are: {error:#}");
-            }
+            refresh::copies(&objects, &project, &args.services, args.waiting, "restart").await;
             lifecycle::restart(&objects, &args).await?;
         }
         Command::Pull(args) => images::pull(&project, args).await?,
@@ -112,6 +130,13 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
         Command::Convert(args) => config::convert(&project, &args)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a command that takes the project's lock, and releases that after a failure too.
+async fn then_unlock<T>(objects: &objects::Objects, command: impl Future<Output = T>) -> T {
+    let result = command.await;
+    objects.unlock().await;
+    result
 }
 
 async fn connect_to_stop(project: &ProjectArgs, services: &[String]) -> anyhow::Result<objects::Objects> {

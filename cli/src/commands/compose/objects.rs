@@ -1,5 +1,6 @@
 //! Reads, applies and deletes the objects of a project.
 
+use super::lock::Lock;
 use crate::commands::shared::{Denial, encode, is_missing, query};
 use crate::polling::Poller;
 use anyhow::Context as _;
@@ -9,6 +10,7 @@ use skiff_compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use skiff_json::{Value, json};
 use skiff_types::meta;
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 pub const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
@@ -27,6 +29,8 @@ pub struct Objects {
     pub api: Api,
     pub project: String,
     idle: RefCell<Vec<(Instant, ApiConnection)>>,
+    /// While it is held, no change is sent that another command could have overtaken.
+    lock: RefCell<Option<Rc<Lock>>>,
 }
 
 pub fn kind(object: &Value) -> &str {
@@ -71,10 +75,14 @@ pub fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
 }
 
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403)
+}
+
 /// Turns a 403 response into `None`.
 pub fn if_permitted<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match result {
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code == 403) => Ok(None),
+        Err(error) if is_forbidden(&error) => Ok(None),
         result => result.map(Some),
     }
 }
@@ -96,11 +104,44 @@ fn collection(kind: &str, namespace: &str) -> String {
 
 impl Objects {
     pub fn new(api: Api, project: String) -> Objects {
-        Objects { api, project, idle: RefCell::default() }
+        Objects { api, project, idle: RefCell::default(), lock: RefCell::default() }
+    }
+
+    /// Waits until no other command changes the project. Returns false if its namespace does not exist.
+    pub async fn lock(&self, holder: String, wait_max: Duration) -> anyhow::Result<bool> {
+        match Lock::acquire(&self.api, &self.project, holder, wait_max).await {
+            Ok(lock) => *self.lock.borrow_mut() = Some(Rc::new(lock)),
+            Err(error) if is_missing(&error) => return Ok(false),
+            // A quota or a role from before there were locks must not stop a deployment.
+            Err(error) if is_forbidden(&error) => {
+                eprintln!("warning: another command could change the project at the same time: {error:#}");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    /// Fails if this command has lost the lock.
+    pub async fn confirm_lock(&self) -> anyhow::Result<()> {
+        let lock = self.lock.borrow().clone();
+        match lock {
+            Some(lock) => lock.confirm().await,
+            None => Ok(()),
+        }
+    }
+
+    pub async fn unlock(&self) {
+        if let Some(lock) = self.lock.take() {
+            lock.release().await;
+        }
     }
 
     /// Reuses connections, because a deployment sends hundreds of small requests.
     async fn call(&self, method: &str, path: &str, media: &str, body: Option<&Value>) -> anyhow::Result<Value> {
+        if method != "GET" {
+            self.confirm_lock().await?;
+        }
+
         let body = bytes::Bytes::from(body.map(Value::to_string).unwrap_or_default());
         let reused = self.idle.borrow_mut().pop().filter(|(since, _)| since.elapsed() < IDLE_MAX);
         let may_retry = reused.is_some() && method != "POST";

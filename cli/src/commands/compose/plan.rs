@@ -13,7 +13,7 @@ use crate::commands::shared::Denial;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
-use skiff_compose::{Conversion, HOSTNAME, PROJECT_LABEL, Settings};
+use skiff_compose::{Conversion, HOSTNAME, PROJECT_LABEL, copies};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
 use skiff_scheduler::{NodeEvaluation, Obstacle};
@@ -29,6 +29,8 @@ pub struct Plan {
     changed: Vec<String>,
     /// The live objects to delete first.
     pub stale: Vec<Value>,
+    /// The ConfigMaps and Secrets that the new pods do not use. The old pods need them until they are replaced.
+    pub old_copies: Vec<Value>,
     /// The live workloads to stop first, because another service takes over their data.
     pub yielding: Vec<Value>,
     problems: Vec<String>,
@@ -48,8 +50,7 @@ impl Plan {
         objects: &Objects,
         survey: &Survey,
         conversion: &Conversion,
-        settings: &Settings,
-        removes_orphans: bool,
+        scope: Scope,
     ) -> anyhow::Result<Plan> {
         let mut plan = Plan::default();
         let wanted: Vec<_> = conversion.objects().filter(|object| kind(object) != "Namespace").collect();
@@ -65,7 +66,6 @@ impl Plan {
         }
         plan.problems.extend(taken_ports?);
 
-        let scope = Scope { is_whole_project: settings.services.is_empty(), removes_orphans };
         let orphans = plan.find_stale(survey, conversion, scope);
         let workloads: Vec<_> =
             wanted.iter().copied().filter(|object| is_workload(object) && plan.changes(object)).collect();
@@ -86,6 +86,7 @@ impl Plan {
         for live in survey.live.iter().filter(|live| !is_one_off(live)) {
             match scope.fate(&LiveObject::read(live, conversion)) {
                 Fate::Kept => {}
+                Fate::Deleted if copies::is_copy(live) => self.old_copies.push(live.clone()),
                 Fate::Deleted => self.stale.push(live.clone()),
                 Fate::Orphaned => {
                     eprintln!("warning: {} is no longer in the file; --remove-orphans removes it", service(live));

@@ -1,10 +1,13 @@
 //! The flags that select a project and its cluster, and those of the conversion.
 
+use super::author;
 use super::containers::specs;
 use super::objects::{Objects, WORKLOADS, template};
+use super::survey::Survey;
 use crate::commands::shared::KubeconfigArgs;
 use skiff_client::Api;
-use skiff_compose::{Conversion, Project, Record, Settings, Source, dns_label};
+use skiff_compose::{Conversion, Origin, Project, Record, Settings, Source, dns_label};
+use skiff_daemon::escape::Escape as _;
 use std::path::PathBuf;
 
 const VOLUME_SIZE: &str = "10Gi";
@@ -29,6 +32,9 @@ pub struct ProjectArgs {
     /// Namespace [default: the project name]
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
+    /// Use the deployed project of this name, although it came from an unrelated folder
+    #[arg(long, global = true)]
+    take_over: bool,
     #[command(flatten)]
     pub cluster: KubeconfigArgs,
 }
@@ -89,6 +95,32 @@ impl ProjectArgs {
 
     pub fn load(&self) -> anyhow::Result<Project> {
         self.source()?.load()
+    }
+
+    /// Fails if the project in the cluster only has the same name as the one in `origin`.
+    pub fn ensure_same_origin(&self, objects: &Objects, survey: &Survey, origin: &Origin) -> anyhow::Result<()> {
+        let Some(deployed) = survey.stored.record.origin() else { return Ok(()) };
+        let is_other_project = origin.is_other_project_than(&deployed, deployed.dir.exists());
+
+        let machine = if deployed.host.is_empty() { String::new() } else { format!(" on {}", deployed.host) };
+        let place = format!("{}{machine}", deployed.dir.display());
+        anyhow::ensure!(
+            !is_other_project || self.take_over || !survey.is_in_use(objects),
+            "the project {} was deployed from {}, and {} seems to be another project with the same name\nnothing was \
+             changed; give this one its own name with -p or `name:`, or pass --take-over to use the same services and data",
+            objects.project,
+            place.one_line(),
+            origin.dir.display()
+        );
+        Ok(())
+    }
+
+    /// The same check for a command that also works without a readable file.
+    pub async fn ensure_is_deployed_project(&self, objects: &Objects, survey: &Survey) -> anyhow::Result<()> {
+        match self.load() {
+            Ok(project) => self.ensure_same_origin(objects, survey, &author::origin(&project.dir).await),
+            Err(_) => Ok(()),
+        }
     }
 
     /// The settings of the flags alone.

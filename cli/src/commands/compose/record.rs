@@ -38,6 +38,7 @@ impl StoredRecord {
             return Ok(());
         }
 
+        objects.confirm_lock().await?;
         self.object["data"][KEY] = text.into();
         let saved = match meta::resource_version(&self.object) {
             "" => objects.api.post(&objects.collection("ConfigMap"), &self.object).await,

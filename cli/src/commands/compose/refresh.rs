@@ -1,73 +1,116 @@
-//! Updates the copies of mounted files before `restart`, because Docker's containers would see the originals.
+//! Updates the copies of mounted files before `restart` and `start`, because Docker's containers would see the originals.
 
-use super::objects::{Objects, kind, template};
+use super::author;
+use super::containers::specs;
+use super::objects::{Objects, template};
 use super::project::{ConvertArgs, ProjectArgs};
+use super::releases::{Cause, Outcome, Releases, snapshot};
+use super::state::WaitArgs;
 use super::survey::Survey;
+use skiff_compose::{copies, dns_label};
 use skiff_json::Value;
 use skiff_types::meta;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Nodes do not report when they have rewritten a volume, which takes them milliseconds.
 const PROPAGATION: Duration = Duration::from_secs(1);
 
-pub async fn copies(objects: &Objects, source: &ProjectArgs, services: &[String]) -> anyhow::Result<()> {
-    let survey = Survey::load(objects).await?;
-    let is_selected = |pod: &&Value| {
-        services.is_empty()
-            || super::containers::specs(pod)
-                .any(|spec| services.iter().any(|name| spec["name"] == skiff_compose::dns_label(name).as_str()))
-    };
-    let mut mounted: Vec<_> = survey
-        .live
-        .iter()
-        .map(template)
-        .filter(is_selected)
-        .flat_map(|pod| meta::list_at(pod, &["spec", "volumes"]))
-        .collect();
-    mounted.retain(|volume| volume.get("configMap").or(volume.get("secret")).is_some());
-    if mounted.is_empty() {
-        return Ok(());
-    }
-
-    let project = source.load()?;
-    let mut settings = source.settings(&project, &ConvertArgs::of(services.to_vec()));
-    survey.complete(&mut settings)?;
-    let conversion = skiff_compose::convert(&project, &settings)?;
-    anyhow::ensure!(
-        conversion.record.binds == settings.record.binds,
-        "the file has other bind mounts than the project"
-    );
-
-    let keys = |object: &Value| {
-        ["data", "binaryData"].map(|field| {
-            object[field]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(|(key, _)| key.clone())
-                .collect::<std::collections::BTreeSet<_>>()
-        })
-    };
-
-    let mut is_changed = false;
-    for copy in conversion.objects().filter(|object| matches!(kind(object), "ConfigMap" | "Secret")) {
-        let Some(live) = survey.find(copy).filter(|_| mounted.iter().any(|volume| volume["name"] == meta::name(copy)))
-        else {
-            continue;
-        };
-        if keys(live) != keys(copy) {
-            eprintln!(
-                "warning: the copy {} has gained or lost files; `skiff compose up` applies that",
-                meta::name(copy)
-            );
-        } else if live["data"] != copy["data"] || live["binaryData"] != copy["binaryData"] {
-            objects.apply(copy, false).await?;
-            is_changed = true;
+/// The command goes on if the copies cannot be updated.
+pub async fn copies(objects: &Objects, source: &ProjectArgs, services: &[String], waiting: WaitArgs, command: &str) {
+    let update = async {
+        let outdated = Outdated::find(objects, source, services).await?;
+        for name in &outdated.reshaped {
+            eprintln!("warning: the copy {name} has gained or lost files; `skiff compose up` applies that");
         }
+        if outdated.copies.is_empty() {
+            return Ok(());
+        }
+
+        // A deployment may have changed the project before the lock was free.
+        waiting.lock(objects, command).await?;
+        Outdated::find(objects, source, services).await?.replace(objects, source).await
+    };
+
+    if let Err(error) = update.await {
+        eprintln!("warning: the copies of mounted files stay as they are: {error:#}");
+    }
+    objects.unlock().await;
+}
+
+struct Outdated {
+    survey: Survey,
+    /// The new content, under the names that the pods mount.
+    copies: Vec<Value>,
+    /// The names of the copies that would need another pod template.
+    reshaped: Vec<String>,
+}
+
+fn file_names(copy: &Value) -> [BTreeSet<&str>; 2] {
+    ["data", "binaryData"]
+        .map(|field| copy[field].as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect())
+}
+
+/// The live copies that these services mount. As in Docker, only `up` reads an env file.
+fn mounted_copies<'l>(live: &'l [Value], services: &[String]) -> Vec<&'l Value> {
+    let is_selected = |spec: &Value| services.iter().any(|name| spec["name"] == dns_label(name).as_str());
+    let pods: Vec<_> =
+        live.iter().map(template).filter(|pod| services.is_empty() || specs(pod).any(is_selected)).collect();
+
+    let is_mounted = |copy: &Value, pod: &Value| {
+        let mut volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
+        copies::is_used_by(copy, pod) && volumes.any(|volume| volume["name"] == copies::base_name(copy))
+    };
+    live.iter().filter(|copy| copies::is_copy(copy) && pods.iter().any(|pod| is_mounted(copy, pod))).collect()
+}
+
+impl Outdated {
+    async fn find(objects: &Objects, source: &ProjectArgs, services: &[String]) -> anyhow::Result<Outdated> {
+        let mut outdated = Outdated { survey: Survey::load(objects).await?, copies: Vec::new(), reshaped: Vec::new() };
+        let mounted = mounted_copies(&outdated.survey.live, services);
+        if mounted.is_empty() {
+            return Ok(outdated);
+        }
+
+        let project = source.load()?;
+        source.ensure_same_origin(objects, &outdated.survey, &author::origin(&project.dir).await)?;
+        let mut settings = source.settings(&project, &ConvertArgs::of(services.to_vec()));
+        outdated.survey.complete(&mut settings)?;
+        let conversion = skiff_compose::convert(&project, &settings)?;
+        anyhow::ensure!(
+            conversion.record.binds == settings.record.binds,
+            "the file has other bind mounts than the project"
+        );
+
+        for live in mounted {
+            let Some(copy) = conversion.objects().find(|copy| copies::is_version_of(copy, live)) else { continue };
+            if file_names(live) != file_names(copy) {
+                outdated.reshaped.push(meta::name(copy).to_owned());
+            } else if !copies::has_same_content(copy, live) {
+                let mut copy = copy.clone();
+                copies::rename(&mut copy, meta::name(live));
+                outdated.copies.push(copy);
+            }
+        }
+        Ok(outdated)
     }
 
-    if is_changed {
+    /// Writes the copies in place, so that the containers keep their pods, and records that as a release.
+    async fn replace(self, objects: &Objects, source: &ProjectArgs) -> anyhow::Result<()> {
+        let commit = author::commit(&source.load()?.dir).await;
+        let cause = Cause { user: author::user(objects).await, commit, rollback_to: None };
+        let content = snapshot::collect(&Vec::from_iter(&self.copies), &self.survey.live, &[]);
+        let mut releases = Releases::load_and_adopt(objects, &self.survey.live).await?;
+        let attempt = releases.begin(objects, content, cause).await?;
+
+        for copy in &self.copies {
+            objects.apply(copy, false).await?;
+        }
+        if let Some(attempt) = attempt {
+            releases.finish(objects, attempt, Outcome::Applied).await?;
+        }
+
         tokio::time::sleep(PROPAGATION).await;
+        Ok(())
     }
-    Ok(())
 }

@@ -1,14 +1,15 @@
 //! `skiff compose run`: runs one command in a new container of a service, as a Job.
 
 use super::containers::{self, Container};
+use super::deployment::{ChangeArgs, DeployArgs, Deployment, Rollout};
 use super::exec::{self, ProcessArgs};
 use super::objects::{Objects, PARTS, service};
 use super::project::{ConvertArgs, ProjectArgs};
 use super::state::{POLL_INTERVAL, WaitArgs};
-use super::up::{ChangeArgs, DeployArgs, Deployment};
 use super::{helper, logs};
 use crate::commands::shared::interrupted;
 use anyhow::{Context as _, bail};
+use skiff_compose::pins::without_digest;
 use skiff_compose::{Conversion, OneOff, dns_label, literal};
 use skiff_json::{Value, json};
 use skiff_types::meta;
@@ -65,15 +66,17 @@ impl RunArgs {
     }
 }
 
-pub async fn run(project: &ProjectArgs, args: RunArgs) -> anyhow::Result<ExitCode> {
-    let objects = &project.connect()?;
+pub async fn run(objects: &Objects, project: &ProjectArgs, args: RunArgs) -> anyhow::Result<ExitCode> {
     let one_off = args.one_off();
     let selection = ConvertArgs::of(vec![one_off.name.clone()]);
     let changes = ChangeArgs::default();
     let mut deployment =
         Deployment::prepare(objects, project, &selection, &args.common, &changes, Some(&one_off)).await?;
     let plain_job = prepare_job(&mut deployment.conversion, &args)?;
-    deployment.apply().await?;
+    let content = deployment.content();
+    deployment.roll_out(content, Rollout::NoWait).await?;
+    objects.unlock().await;
+
     if args.process.detach {
         outln!("{}", one_off.name);
         return Ok(ExitCode::SUCCESS);
@@ -106,7 +109,9 @@ fn prepare_job(conversion: &mut Conversion, args: &RunArgs) -> anyhow::Result<Va
     job["spec"]["template"]["spec"]["containers"][0]["stdinOnce"] = true.into();
     let plain_job = job.clone();
     let container = &mut job["spec"]["template"]["spec"]["containers"][0];
-    let Some(image) = conversion.record.images.get(meta::str_at(container, &["image"])) else { return Ok(plain_job) };
+    let name = meta::str_at(container, &["image"]);
+    let images = &conversion.record.images;
+    let Some(image) = images.get(name).or_else(|| images.get(without_digest(name))) else { return Ok(plain_job) };
     let of_image =
         |key| meta::list_at(image, &[key]).iter().map(|word| literal(word.as_str().unwrap_or_default()).into());
 

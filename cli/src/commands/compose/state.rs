@@ -1,5 +1,6 @@
 //! Waits until services have reached a state, or objects are gone.
 
+use super::author;
 use super::objects::{Objects, describe, kind, service};
 use crate::commands::shared::deploy::{Target, TargetKind, Waiter};
 use crate::polling::Poller;
@@ -15,7 +16,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitArgs {
-    /// How long to wait for each service
+    /// How long to wait for each service, and for another command that is changing the project
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = skiff_types::duration::parse_whole_seconds::<u64>)]
     wait_timeout: u64,
     #[command(flatten)]
@@ -30,8 +31,12 @@ fn is_true(object: &Value, name: &str) -> bool {
     condition(object, name).is_some_and(|condition| condition["status"] == "True")
 }
 
+pub fn has_completed(job: &Value) -> bool {
+    is_true(job, "Complete")
+}
+
 pub fn is_finished(job: &Value) -> bool {
-    is_true(job, "Complete") || is_true(job, "Failed")
+    has_completed(job) || is_true(job, "Failed")
 }
 
 pub fn target(objects: &Objects, object: &Value) -> Target {
@@ -56,6 +61,12 @@ pub fn goal(objects: &Objects, workload: &Value, wanted: Condition) -> (Target, 
 impl WaitArgs {
     pub fn poller(self) -> Poller {
         Poller::new(POLL_INTERVAL, Duration::from_secs(self.wait_timeout))
+    }
+
+    /// Takes the project's lock for a command. Returns false if its namespace does not exist.
+    pub async fn lock(self, objects: &Objects, command: &str) -> anyhow::Result<bool> {
+        let holder = format!("`skiff compose {command}` of {} (process {})", author::login(), std::process::id());
+        objects.lock(holder, Duration::from_secs(self.wait_timeout)).await
     }
 
     pub fn waiter(self, objects: &Objects, settle_time: Duration) -> Waiter<'_> {

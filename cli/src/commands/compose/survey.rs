@@ -1,9 +1,9 @@
 //! Reads what a deployment has to know about the cluster and this machine.
 
-use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, is_workload, kind};
+use super::objects::{CLAIM, Objects, PARTS, WORKLOADS, describe, if_permitted, is_workload};
 use super::record::StoredRecord;
 use anyhow::ensure;
-use skiff_compose::{HOSTNAME, Settings, lacks_purpose};
+use skiff_compose::{HOSTNAME, Place, Settings, copies, lacks_purpose};
 use skiff_json::{Value, json};
 use skiff_network::Cidr;
 use skiff_types::meta;
@@ -83,6 +83,12 @@ impl Survey {
         Ok(())
     }
 
+    /// Whether the project has services or data.
+    pub fn is_in_use(&self, objects: &Objects) -> bool {
+        let has_folders = self.stored.record.binds.values().any(|bind| bind.place != Place::Copy);
+        !self.live.is_empty() || has_folders || self.claims.iter().any(|claim| objects.owns(claim))
+    }
+
     /// The live object with the kind and name of `object`.
     pub fn find(&self, object: &Value) -> Option<&Value> {
         let name = describe(object);
@@ -103,8 +109,10 @@ impl Survey {
         let flags = std::mem::replace(&mut settings.record, self.stored.record.clone());
         settings.record.storage_class = flags.storage_class.or(settings.record.storage_class.take());
         let has_no_choices = settings.record.binds.is_empty() && settings.record.anonymous.is_empty();
-        settings.record.may_predate_records.get_or_insert(has_no_choices && !self.lacks_namespace);
+        let may_predate_records = flags.may_predate_records.unwrap_or(has_no_choices && !self.lacks_namespace);
+        settings.record.may_predate_records.get_or_insert(may_predate_records);
         settings.claim_nodes = self.claim_nodes.clone();
+        settings.started_at = Some(std::time::SystemTime::now());
         settings.nonce = Some(rand::random());
         settings.own_node = self.own_node().filter(|_| self.allows_host_access).map(hostname);
         if let Some(name) = settings.node.as_mut().filter(|_| !self.nodes.is_empty()) {
@@ -114,8 +122,8 @@ impl Survey {
         }
 
         settings.claims = self.claims.iter().map(|claim| (meta::name(claim).to_owned(), claim.clone())).collect();
-        let copies = self.live.iter().filter(|object| matches!(kind(object), "ConfigMap" | "Secret"));
-        settings.copies = copies.map(|object| meta::name(object).to_owned()).collect();
+        let live_copies = self.live.iter().filter(|object| copies::is_copy(object));
+        settings.copies = live_copies.map(|object| copies::base_name(object).to_owned()).collect();
 
         settings.deployed = self.live.iter().filter(|object| is_workload(object)).cloned().collect();
         for node in &self.nodes {

@@ -95,9 +95,9 @@ pub fn preparation(wanted: &Value, live: &Value) -> Preparation {
 }
 
 /// Whether the new pods of a workload continue with the files of the old ones, which then have to stop first.
-pub fn inherits_files(wanted: &Value, live: &Value, is_atomic: bool) -> bool {
+pub fn inherits_files(wanted: &Value, live: &Value, avoids_downtime: bool) -> bool {
     let is_same = |key| meta::annotation(template(wanted), key) == meta::annotation(template(live), key);
-    let may_stop = !is_atomic || strategy(wanted) == Some("Recreate");
+    let may_stop = !avoids_downtime || strategy(wanted) == Some("Recreate");
     // Docker would not replace the container for a change of a mounted file.
     let has_new_copy = !is_same(HASH_ANNOTATION) && wanted["spec"]["replicas"] == 1 && live["spec"]["replicas"] == 1;
 

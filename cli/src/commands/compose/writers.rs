@@ -3,6 +3,7 @@
 use super::containers::specs;
 use super::objects::{service, template};
 use super::state::is_finished;
+use skiff_compose::pins::without_digest;
 use skiff_compose::{HOSTNAME, is_system_path};
 use skiff_json::Value;
 use skiff_types::meta;
@@ -82,7 +83,7 @@ impl<'a> Writer<'a> {
         let written = meta::list_at(pod, &["spec", "volumes"]).iter().filter(is_written);
         Writer {
             service: service(workload),
-            image: specs(pod).next().and_then(|spec| spec["image"].as_str()),
+            image: specs(pod).next().and_then(|spec| spec["image"].as_str()).map(without_digest),
             data: written.filter_map(|volume| Data::read(workload, volume)).collect(),
         }
     }

@@ -15,6 +15,18 @@ use std::time::Duration;
 const RETRY_TIME: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The error of a deploy whose objects are all restored.
+#[derive(Debug)]
+pub struct RolledBack(String);
+
+impl std::fmt::Display for RolledBack {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for RolledBack {}
+
 #[derive(Default)]
 pub struct Journal {
     entries: Vec<Entry>,
@@ -53,7 +65,7 @@ impl Journal {
             () = interrupt => Err(anyhow!("interrupted")),
         };
         match result {
-            Ok(report) => bail!("{failure:#}\n{report}"),
+            Ok(report) => Err(RolledBack(format!("{failure:#}\n{report}")).into()),
             Err(error) => {
                 bail!("{failure:#}\nthe rollback is incomplete: {error:#}\ndeploy the previous files to finish it")
             }

@@ -7,6 +7,6 @@ mod target;
 mod undo;
 mod wait;
 
-pub use atomic::Journal;
+pub use atomic::{Journal, RolledBack};
 pub use target::{Target, TargetKind};
-pub use wait::{SETTLE_TIME, Waiter};
+pub use wait::{SETTLE_TIME, Waiter, is_transient};

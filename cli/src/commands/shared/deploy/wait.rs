@@ -36,7 +36,7 @@ pub struct Waiter<'a> {
 }
 
 /// Whether a request may succeed later, as after a leader change.
-pub(super) fn is_transient(error: &anyhow::Error) -> bool {
+pub fn is_transient(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ApiError>().is_none_or(|error| matches!(error.code, 409 | 429 | 500..))
 }
 

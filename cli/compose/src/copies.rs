@@ -1,0 +1,198 @@
+//! Gives each version of a service's ConfigMaps and Secrets its own name.
+//!
+//! A pod reads its files and variables whenever a container starts. If a deployment changed them in place, the old
+//! pods would restart with the new content, and an earlier pod template could not bring the old content back.
+
+use crate::names::{dns_label, hash};
+use crate::output::Service;
+use crate::pins::containers;
+use skiff_json::Value;
+use skiff_types::meta;
+
+/// On a later version of a copy: the name of its first version.
+const COPY_OF: &str = "compose.skiff.dev/copy-of";
+/// As many as the earlier pod templates that a Deployment keeps.
+const OLD_VERSIONS_MAX: usize = 10;
+/// Where a volume or an `envFrom` entry names an object.
+const REFERENCES: [&str; 3] = ["/secret/secretName", "/configMap/name", "/secretRef/name"];
+
+pub fn is_copy(object: &Value) -> bool {
+    matches!(meta::kind(object), "ConfigMap" | "Secret")
+}
+
+/// The name that the conversion gives an object.
+pub fn base_name(object: &Value) -> &str {
+    meta::annotation(object, COPY_OF).unwrap_or(meta::name(object))
+}
+
+pub fn is_version_of(object: &Value, other: &Value) -> bool {
+    meta::kind(object) == meta::kind(other) && base_name(object) == base_name(other)
+}
+
+pub fn has_same_content(copy: &Value, other: &Value) -> bool {
+    copy["data"] == other["data"] && copy["binaryData"] == other["binaryData"]
+}
+
+/// Whether a pod or pod template mounts the copy, or reads variables from it.
+pub fn is_used_by(copy: &Value, pod: &Value) -> bool {
+    let lists = ["initContainers", "containers"].map(|list| meta::list_at(pod, &["spec", list]));
+    let sources = lists.into_iter().flatten().flat_map(|container| meta::list_at(container, &["envFrom"]));
+
+    let mut entries = meta::list_at(pod, &["spec", "volumes"]).iter().chain(sources);
+    entries.any(|entry| {
+        REFERENCES.iter().any(|pointer| entry.pointer(pointer).and_then(Value::as_str) == Some(meta::name(copy)))
+    })
+}
+
+pub fn rename(copy: &mut Value, name: &str) {
+    let base = base_name(copy).to_owned();
+
+    meta::set(copy, "name", name);
+    if name == base {
+        meta::remove_annotation(copy, COPY_OF);
+    } else {
+        meta::set_annotation(copy, COPY_OF, &base);
+    }
+}
+
+/// The name of the live version with this content, or else an unused one. A version that runs comes first.
+fn choose_name(copy: &Value, live: &[Value]) -> String {
+    let versions: Vec<_> = live.iter().filter(|other| is_version_of(other, copy)).collect();
+    if versions.is_empty() {
+        return base_name(copy).to_owned();
+    }
+
+    let is_running = |version: &Value| live.iter().any(|other| is_used_by(version, &other["spec"]["template"]));
+    let equal = versions.iter().filter(|version| has_same_content(version, copy));
+    if let Some(version) = equal.max_by_key(|version| is_running(version)) {
+        return meta::name(version).to_owned();
+    }
+
+    // `restart` may have put other content under the name that this content would get.
+    let mut suffix = hash(format!("{}{}", copy["data"], copy["binaryData"]));
+    loop {
+        let name = dns_label(&format!("{}-{}", base_name(copy), &suffix[..8]));
+        if !versions.iter().any(|version| meta::name(version) == name) {
+            return name;
+        }
+        suffix = hash(suffix);
+    }
+}
+
+fn redirect(workload: &mut Value, from: &str, to: &str) {
+    let mut lists = vec!["/volumes".to_owned()];
+    for list in ["initContainers", "containers"] {
+        lists.extend((0..containers(workload).count()).map(|index| format!("/{list}/{index}/envFrom")));
+    }
+
+    for list in lists {
+        let entries = workload.pointer_mut(&format!("/spec/template/spec{list}")).and_then(Value::as_array_mut);
+        for entry in entries.into_iter().flatten() {
+            for pointer in REFERENCES {
+                if let Some(name) = entry.pointer_mut(pointer).filter(|name| name.as_str() == Some(from)) {
+                    *name = to.into();
+                }
+            }
+        }
+    }
+}
+
+/// Names the copies that a service's pods use, so that no live object gets other content.
+pub fn assign_versions(service: &mut Service, live: &[Value]) {
+    let Some((workload, parts)) = service.objects.split_last_mut() else { return };
+
+    for copy in parts {
+        if !is_copy(copy) || !is_used_by(copy, &workload["spec"]["template"]) {
+            continue;
+        }
+
+        let name = choose_name(copy, live);
+        redirect(workload, meta::name(copy), &name);
+        rename(copy, &name);
+    }
+}
+
+/// Those of `candidates` that no pod uses, and that are not among the recent versions of a wanted copy.
+pub fn obsolete<'c>(candidates: &[&'c Value], wanted: &[&Value], pods: &[Value]) -> Vec<&'c Value> {
+    let is_wanted = |copy: &Value| {
+        wanted.iter().any(|other| meta::kind(other) == meta::kind(copy) && meta::name(other) == meta::name(copy))
+    };
+    let is_in_use = |copy: &Value| pods.iter().any(|pod| !meta::is_being_deleted(pod) && is_used_by(copy, pod));
+
+    let mut unused: Vec<_> = candidates.iter().copied().filter(|copy| !is_wanted(copy) && !is_in_use(copy)).collect();
+    unused.sort_by_key(|copy| std::cmp::Reverse(meta::creation_timestamp(copy)));
+
+    let mut obsolete = Vec::new();
+    for (index, &copy) in unused.iter().enumerate() {
+        let newer_count = unused[..index].iter().filter(|other| is_version_of(other, copy)).count();
+        let has_successor = wanted.iter().any(|other| is_version_of(other, copy));
+        if !has_successor || newer_count >= OLD_VERSIONS_MAX {
+            obsolete.push(copy);
+        }
+    }
+    obsolete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skiff_json::json;
+
+    fn secret(name: &str, content: &str) -> Value {
+        let mut secret = json!({"kind": "Secret", "metadata": {"name": "env"}, "data": {"A": content}});
+        rename(&mut secret, name);
+        secret
+    }
+
+    fn pod(name: &str) -> Value {
+        let container = json!({"envFrom": [{"secretRef": {"name": name}}]});
+        json!({"spec": {"containers": [container], "volumes": [{"name": "env", "secret": {"secretName": name}}]}})
+    }
+
+    fn workload(name: &str) -> Value {
+        json!({"kind": "Deployment", "spec": {"template": pod(name)}})
+    }
+
+    fn deploy(name: &str, content: &str, live: &[Value]) -> String {
+        let mut service = Service { objects: vec![secret(name, content), workload(name)], ..Service::default() };
+        assign_versions(&mut service, live);
+
+        let name = meta::name(&service.objects[0]);
+        assert_eq!(service.objects, [secret(name, content), workload(name)]);
+        name.to_owned()
+    }
+
+    #[test]
+    fn a_live_copy_never_gets_other_content() {
+        let first = secret("env", "1");
+        let second = deploy("env", "2", std::slice::from_ref(&first));
+        assert!(second.starts_with("env-"), "{second}");
+
+        assert_eq!(deploy("env", "1", &[]), "env");
+        assert_eq!(deploy(&second, "2", &[]), "env");
+        assert_eq!(deploy(&second, "1", &[first.clone(), secret(&second, "2")]), "env");
+        assert_eq!(deploy("env", "1", &[first.clone(), secret("env-x", "1"), workload("env")]), "env");
+        assert_eq!(deploy("env", "1", &[secret("env-x", "1"), first.clone(), workload("env-x")]), "env-x");
+
+        let third = deploy("env", "2", &[first, secret(&second, "refreshed")]);
+        assert!(third != second && third != "env", "{third}");
+    }
+
+    #[test]
+    fn old_versions_stay_for_running_pods_and_for_ten_changes() {
+        let version = |index: usize| {
+            let mut version = secret(&format!("env-{index}"), "");
+            meta::set(&mut version, "creationTimestamp", format!("2026-01-01T00:00:{index:02}Z"));
+            version
+        };
+        let versions: Vec<_> = (0..13).map(version).collect();
+        let candidates: Vec<_> = versions.iter().collect();
+        let names = |wanted: &[&Value], pods: &[Value]| -> Vec<_> {
+            obsolete(&candidates, wanted, pods).into_iter().map(meta::name).collect()
+        };
+
+        assert_eq!(names(&[&versions[12]], &[]), ["env-1", "env-0"]);
+        assert_eq!(names(&[&versions[12]], &[pod("env-0")]), ["env-1"]);
+        assert_eq!(names(&[], &[pod("env-0")]).len(), 12);
+    }
+}

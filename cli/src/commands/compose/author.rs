@@ -1,0 +1,53 @@
+//! Finds out who deploys a project, and from which folder and Git commit.
+
+use super::objects::Objects;
+use skiff_compose::{Origin, repository_id};
+use skiff_json::json;
+use std::path::Path;
+use std::process::Stdio;
+
+const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+
+fn host() -> String {
+    nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// `USER@HOST` on this machine.
+pub fn login() -> String {
+    let user = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    format!("{}@{}", user.unwrap_or_else(|| nix::unistd::getuid().to_string()), host())
+}
+
+/// The user of the cluster, followed by the login, because several people may share a kubeconfig.
+pub async fn user(objects: &Objects) -> String {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let response = objects.api.post(REVIEWS, &review).await;
+    let response = response.inspect_err(|error| tracing::debug!("cannot read the user's name: {error:#}"));
+
+    match response.unwrap_or_default()["status"]["userInfo"]["username"].as_str() {
+        Some(name) => format!("{name} ({})", login()),
+        None => login(),
+    }
+}
+
+/// `None` if Git is not installed, or the folder is in no repository.
+async fn git(dir: &Path, arguments: &[&str]) -> Option<String> {
+    let mut command = tokio::process::Command::new("git");
+    command.arg("-C").arg(dir).args(arguments).env("GIT_OPTIONAL_LOCKS", "0").stdin(Stdio::null());
+
+    let output = command.output().await.ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
+}
+
+/// The short commit ID, followed by `-dirty` if tracked files have changes.
+pub async fn commit(dir: &Path) -> Option<String> {
+    git(dir, &["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]).await
+}
+
+pub async fn origin(dir: &Path) -> Origin {
+    let (remote, folder) =
+        tokio::join!(git(dir, &["remote", "get-url", "origin"]), git(dir, &["rev-parse", "--show-prefix"]));
+    let repository = remote.zip(folder).map(|(remote, folder)| repository_id(&remote, &folder));
+
+    Origin { dir: dir.to_owned(), host: host(), repository }
+}

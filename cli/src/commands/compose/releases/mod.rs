@@ -1,0 +1,194 @@
+//! Records each change of a project as a numbered release, to which `skiff compose rollback` can return.
+//!
+//! ```text
+//!   ConfigMap compose.PROJECT.releases     the history, with the digests of the images that the servers keep
+//!   Secrets compose.PROJECT.release-N.*    the objects of one release
+//! ```
+//!
+//! A release is stored before its first object is applied, so an interrupted deployment is in the history too.
+
+mod archive;
+mod history;
+pub mod list;
+mod restore;
+pub mod rollback;
+pub mod snapshot;
+mod summary;
+
+use super::images::cluster_images;
+use super::objects::{Objects, if_permitted, is_one_off, is_workload, service};
+use anyhow::Context as _;
+pub use history::{Cause, Outcome};
+use history::{History, Release};
+use skiff_compose::Record;
+use skiff_compose::pins::{DIGEST, add_digests, without_digest};
+use skiff_json::{Value, json};
+use skiff_types::meta;
+use summary::{Image, content_hash, summarize};
+
+const KEY: &str = "history.json";
+
+pub struct Releases {
+    history: History,
+}
+
+/// The release that a command applies.
+#[derive(Clone, Copy)]
+pub struct Attempt {
+    pub number: u32,
+    /// It was the current release already.
+    pub is_repeated: bool,
+}
+
+/// The servers recognize it by its name.
+fn config_map(objects: &Objects) -> Value {
+    let name = format!("compose.{}.releases", objects.project);
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
+}
+
+fn now() -> String {
+    meta::format_time(jiff::Timestamp::now())
+}
+
+impl Releases {
+    pub async fn load(objects: &Objects) -> anyhow::Result<Releases> {
+        let Some(stored) = objects.get(&config_map(objects)).await? else {
+            return Ok(Releases { history: History::default() });
+        };
+
+        let history = skiff_json::from_str(meta::str_at(&stored, &["data", KEY])).with_context(|| {
+            format!("configmap/{}, which lists the releases, is damaged; delete it to start again", meta::name(&stored))
+        })?;
+        Ok(Releases { history })
+    }
+
+    /// The running state and its objects, if an earlier version of Skiff has deployed it without recording a release.
+    async fn unrecorded(&self, objects: &Objects, live: &[Value]) -> anyhow::Result<Option<(Release, Vec<Value>)>> {
+        let is_recorded = |workload: &Value| {
+            let mut services = self.history.0.iter().filter_map(|release| release.services.get(service(workload)));
+            services.any(|recorded| recorded.settings == content_hash(workload))
+        };
+        if live.iter().filter(|object| is_workload(object) && !is_one_off(object)).all(is_recorded) {
+            return Ok(None);
+        }
+
+        let (pods, stored) = tokio::join!(objects.list(&["Pod"]), cluster_images(objects));
+        let pods = pods?;
+        let mut content = snapshot::collect(&[], live, &[]);
+        for workload in &mut content {
+            let unpinned = workload.clone();
+            add_digests(workload, |container, name| {
+                let id = Image::of(&unpinned, container, name).id;
+                let in_cluster = stored.get(name).filter(|image| Some(&image.digest) == id.as_ref());
+                let running = snapshot::running_digest(&unpinned, container, name, &pods);
+                running.or_else(|| in_cluster.map(|image| image.manifest.clone()))
+            });
+        }
+
+        let release = self.history.next(summarize(&content), Cause::default(), now());
+        Ok(release.map(|release| (Release { outcome: Outcome::Applied, ..release }, content)))
+    }
+
+    /// Loads the history, and adds the running state if it is missing. Call it before a build moves a tag.
+    pub async fn load_and_adopt(objects: &Objects, live: &[Value]) -> anyhow::Result<Releases> {
+        let mut releases = Releases::load(objects).await?;
+        if let Some((release, content)) = releases.unrecorded(objects, live).await? {
+            releases.add(objects, release, &content).await?;
+        }
+        Ok(releases)
+    }
+
+    /// Gives the images that an earlier version of Skiff has put in the record the digests with which they run.
+    pub fn complete(&self, record: &mut Record) {
+        let services = self.history.current().into_iter().flat_map(|release| release.services.values());
+        for image in services.flat_map(|service| service.images.values()) {
+            if let Some((_, digest)) = image.reference.split_once('@')
+                && let Some(recorded) = record.images.get_mut(without_digest(&image.reference))
+                && recorded.get(DIGEST).is_none()
+                && recorded["Id"].as_str() == image.id.as_deref()
+            {
+                recorded[DIGEST] = digest.into();
+            }
+        }
+    }
+
+    /// Pins the images of a workload that has run without pins since before its first release.
+    pub fn pin(&self, workload: &mut Value) {
+        if let Some(current) = self.history.current() {
+            snapshot::pin_as_in(workload, &current.services);
+        }
+    }
+
+    /// Records the objects that are about to be applied. `None` if they are no release.
+    pub async fn begin(
+        &mut self,
+        objects: &Objects,
+        mut content: Vec<Value>,
+        cause: Cause,
+    ) -> anyhow::Result<Option<Attempt>> {
+        for object in &mut content {
+            self.pin(object);
+        }
+
+        let Some(release) = self.history.next(summarize(&content), cause, now()) else {
+            return Ok(self.history.current().map(|current| Attempt { number: current.number, is_repeated: true }));
+        };
+        let attempt = Attempt { number: release.number, is_repeated: false };
+        Ok(self.add(objects, release, &content).await?.then_some(attempt))
+    }
+
+    pub async fn finish(&mut self, objects: &Objects, attempt: Attempt, outcome: Outcome) -> anyhow::Result<()> {
+        let mut history = self.history.clone();
+        history.set_outcome(attempt.number, outcome, attempt.is_repeated);
+        if history == self.history {
+            return Ok(());
+        }
+
+        self.save(objects, history).await
+    }
+
+    /// Returns false if a quota or the user's role leaves no room for it, which does not stop a deployment.
+    async fn add(&mut self, objects: &Objects, mut release: Release, content: &[Value]) -> anyhow::Result<bool> {
+        let number = release.number;
+        let stored = async {
+            release.parts = archive::write(objects, number, content).await?;
+            let mut history = self.history.clone();
+            let displaced = history.push(release);
+            self.save(objects, history).await?;
+            Ok(displaced)
+        };
+        let stored: anyhow::Result<Vec<Release>> = stored.await;
+
+        let reason = stored.as_ref().err().map(|error| format!("{error:#}"));
+        let Some(displaced) = if_permitted(stored).with_context(|| format!("recording release {number}"))? else {
+            eprintln!(
+                "warning: this release is not recorded, so no rollback leads to it: {}",
+                reason.unwrap_or_default()
+            );
+            return Ok(false);
+        };
+
+        for release in &displaced {
+            archive::delete(objects, release).await?;
+        }
+        Ok(true)
+    }
+
+    async fn save(&mut self, objects: &Objects, history: History) -> anyhow::Result<()> {
+        let mut stored = config_map(objects);
+        stored["data"][KEY] = skiff_json::to_string(&history)?.into();
+        objects.apply(&stored, false).await?;
+
+        self.history = history;
+        Ok(())
+    }
+
+    /// Deletes all releases, with the secrets that they hold. The servers then free their images.
+    pub async fn delete_all(objects: &Objects) -> anyhow::Result<()> {
+        let releases = Releases::load(objects).await?;
+        for release in &releases.history.0 {
+            archive::delete(objects, release).await?;
+        }
+        objects.delete(&config_map(objects)).await
+    }
+}

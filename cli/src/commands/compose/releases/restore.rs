@@ -1,0 +1,150 @@
+//! Decides how a rollback treats Jobs and data, so that it changes the code of a project and nothing else.
+
+use super::summary::content_hash;
+use crate::commands::compose::containers::specs;
+use crate::commands::compose::lifecycle::dependencies;
+use crate::commands::compose::objects::{claims_of, is_stopped, kind, service, template};
+use crate::commands::compose::state::{has_completed, is_finished};
+use skiff_compose::{Condition, HOSTNAME, Record};
+use skiff_json::Value;
+use skiff_types::meta;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// What a rollback does with a workload of the earlier release.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Treatment {
+    Run,
+    /// A Job that has not changed.
+    Leave,
+    /// A Job that may be a migration. It gets its earlier settings, and waits for `start`.
+    Park,
+    /// Such a Job is running, and must not be cut off.
+    Busy,
+}
+
+/// `workloads` are those of both releases.
+pub fn treatment(wanted: &Value, live: Option<&Value>, workloads: &[&Value]) -> Treatment {
+    if kind(wanted) != "Job" {
+        return Treatment::Run;
+    }
+
+    let mut conditions = workloads.iter().flat_map(|workload| dependencies(workload));
+    let is_awaited = conditions.any(|(name, until)| name == service(wanted) && until == Condition::Completed);
+
+    match live {
+        Some(live) if content_hash(live) == content_hash(wanted) => Treatment::Leave,
+        Some(live) if is_awaited && !is_finished(live) && !is_stopped(live) => Treatment::Busy,
+        // A server with `restart: "no"` is a Job too.
+        Some(live) if !is_awaited && !has_completed(live) && !is_stopped(live) => Treatment::Run,
+        _ => Treatment::Park,
+    }
+}
+
+/// Where the lasting data of a workload is, by container and mount point.
+fn data_places<'w>(workload: &'w Value, record: &Record) -> BTreeMap<(&'w str, &'w str), String> {
+    let pod = template(workload);
+    let is_code = |path: &str| record.code_folders.iter().any(|key| Path::new(path).ends_with(key) || key.is_empty());
+    let node = pod["spec"]["nodeSelector"][HOSTNAME].as_str().unwrap_or("its node");
+
+    let mut places = BTreeMap::new();
+    for container in specs(pod) {
+        for mount in meta::list_at(container, &["volumeMounts"]).iter().filter(|mount| mount["readOnly"] != true) {
+            let mut volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
+            let Some(volume) = volumes.find(|volume| volume["name"] == mount["name"]) else { continue };
+
+            let place = if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str() {
+                format!("the volume {claim}")
+            } else if let Some(path) = volume["hostPath"]["path"].as_str().filter(|path| !is_code(path)) {
+                format!("{path} on {node}")
+            } else if let Some(server) = volume["nfs"]["server"].as_str() {
+                format!("{server}:{}", meta::str_at(volume, &["nfs", "path"]))
+            } else {
+                continue;
+            };
+            places.insert((meta::str_at(container, &["name"]), meta::str_at(mount, &["mountPath"])), place);
+        }
+    }
+    places
+}
+
+/// Why the earlier workload would run on other data than the project has today.
+pub fn data_problems(wanted: &Value, live: Option<&Value>, claims: &[Value], record: &Record) -> Vec<String> {
+    let exists = |name: &&str| claims.iter().any(|claim| meta::name(claim) == *name && !meta::is_being_deleted(claim));
+    let missing = claims_of(template(wanted)).filter(|name| !exists(name));
+    let mut problems: Vec<_> =
+        missing.map(|name| format!("{} needs the volume {name}, which has been deleted", service(wanted))).collect();
+
+    let present = live.map(|live| data_places(live, record)).unwrap_or_default();
+    for (key @ (container, target), earlier) in data_places(wanted, record) {
+        if let Some(place) = present.get(&key).filter(|place| **place != earlier) {
+            problems.push(format!("{container} had {target} in {earlier}, but its data is now in {place}"));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::compose::objects::STOPPED;
+    use skiff_compose::{DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, SERVICE_LABEL};
+    use skiff_json::json;
+
+    fn job(state: &str) -> Value {
+        let mut job = json!({"kind": "Job", "metadata": {"labels": {SERVICE_LABEL: "step"}}});
+        meta::set_annotation(&mut job, HASH_ANNOTATION, if state == "same" { "1" } else { "2" });
+        match state {
+            "stopped" => meta::set_annotation(&mut job, STOPPED, "1"),
+            "Complete" | "Failed" => job["status"]["conditions"] = json!([{"type": state, "status": "True"}]),
+            _ => {}
+        }
+        job
+    }
+
+    #[test]
+    fn a_migration_is_neither_repeated_nor_cut_off() {
+        let web = json!({"metadata": {"annotations": {DEPENDS_ON_ANNOTATION: r#"[["step", "Completed"]]"#}}});
+
+        for (live, is_awaited, expected) in [
+            (Some("same"), true, Treatment::Leave),
+            (Some("Complete"), true, Treatment::Park),
+            (Some("Failed"), true, Treatment::Park),
+            (Some("stopped"), true, Treatment::Park),
+            (Some("running"), true, Treatment::Busy),
+            (Some("Complete"), false, Treatment::Park),
+            (Some("Failed"), false, Treatment::Run),
+            (Some("running"), false, Treatment::Run),
+            (None, false, Treatment::Park),
+        ] {
+            let workloads = Vec::from_iter(is_awaited.then_some(&web));
+            assert_eq!(treatment(&job("same"), live.map(job).as_ref(), &workloads), expected, "{live:?} {is_awaited}");
+        }
+    }
+
+    #[test]
+    fn a_rollback_never_leads_to_old_or_empty_data() {
+        let workload = |source: &str| {
+            let volume = match source.starts_with('/') {
+                true => json!({"name": "v", "hostPath": {"path": source}}),
+                false => json!({"name": "v", "persistentVolumeClaim": {"claimName": source}}),
+            };
+            let container = json!({"name": "db", "volumeMounts": [{"name": "v", "mountPath": "/data"}]});
+            json!({"spec": {"template": {"spec": {"containers": [container], "volumes": [volume]}}}})
+        };
+        let claims = ["a", "b"].map(|name| json!({"metadata": {"name": name}}));
+        let record = Record { code_folders: ["src".into()].into(), ..Record::default() };
+
+        for (earlier, present, expected) in [
+            ("a", Some("a"), ""),
+            ("a", None, ""),
+            ("gone", None, "has been deleted"),
+            ("a", Some("b"), "its data is now in the volume b"),
+            ("/v1/data", Some("/v2/data"), "its data is now in /v2/data"),
+            ("/v1/src", Some("/v2/src"), ""),
+        ] {
+            let found = data_problems(&workload(earlier), present.map(workload).as_ref(), &claims, &record).concat();
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{earlier}: {found}");
+        }
+    }
+}
