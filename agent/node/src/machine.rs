@@ -104,7 +104,7 @@ impl Machine {
     pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
         let memory = read("/proc/meminfo");
-        let kib = memory
+        let memory_kib = memory
             .lines()
             .find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<i64>().ok());
 
@@ -116,15 +116,15 @@ impl Machine {
             .trim_matches('"')
             .to_owned();
 
-        let disk =
+        let disk_bytes =
             nix::sys::statvfs::statvfs(dir).map_or(0, |stats| stats.blocks() as i64 * stats.fragment_size() as i64);
         let cpu_millis = std::thread::available_parallelism().map_or(1, |count| count.get() as i64) * 1000;
-        let memory_bytes = kib.unwrap_or(0) * 1024;
-        let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
+        let memory_bytes = memory_kib.unwrap_or(0) * 1024;
+        let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk_bytes };
         let mut allocatable = pressure.allocatable(capacity);
         // Huge pages are unavailable as ordinary memory.
-        let set_aside: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
-        allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(set_aside).max(0);
+        let huge_page_bytes: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
+        allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(huge_page_bytes).max(0);
 
         Machine {
             allocatable,
@@ -142,7 +142,7 @@ impl Machine {
                 .join(","),
             cpu_millis,
             memory_bytes,
-            disk_bytes: disk,
+            disk_bytes,
             kernel: read("/proc/sys/kernel/osrelease"),
             os,
             boot_id: read("/proc/sys/kernel/random/boot_id"),
@@ -201,7 +201,7 @@ impl Machine {
         };
         let conditions: Vec<_> = state.conditions().into_iter().map(condition).collect();
 
-        let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
+        let resource_list = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
             let mut resources = json!({
                 "cpu": cpu, "memory": format!("{}Ki", memory_bytes / 1024),
@@ -217,8 +217,8 @@ impl Machine {
 
         let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
         let mut status = json!({
-            "capacity": amounts(self.cpu_millis, self.memory_bytes, self.disk_bytes),
-            "allocatable": amounts(cpu_millis, memory_bytes, ephemeral_storage_bytes),
+            "capacity": resource_list(self.cpu_millis, self.memory_bytes, self.disk_bytes),
+            "allocatable": resource_list(cpu_millis, memory_bytes, ephemeral_storage_bytes),
             "addresses": self.addresses(),
             "conditions": conditions,
             "nodeInfo": {
@@ -245,9 +245,9 @@ impl Machine {
 pub fn addresses(configured: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     match configured {
         [] => {
-            let mut found = servers.iter().map(|server| address_towards(server));
-            let first = found.next().context("no server is known")?;
-            Ok(vec![first.or_else(|error| found.find_map(Result::ok).ok_or(error))?])
+            let mut source_addresses = servers.iter().map(|server| address_towards(server));
+            let first = source_addresses.next().context("no server is known")?;
+            Ok(vec![first.or_else(|error| source_addresses.find_map(Result::ok).ok_or(error))?])
         }
         [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(configured.to_vec()),
         _ => anyhow::bail!("--node-ip takes at most one IPv4 and one IPv6 address"),

@@ -20,13 +20,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Result<Value, String> {
     let mut reason = String::new();
     for server in link.servers() {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, send(link, &server, method, path, body)).await;
         let response = response.context("request timed out").flatten();
 
         let code = response.as_ref().map_or("<error>", |(code, _)| code.as_str());
         metrics::REQUESTS.add(&[("code", code), ("host", &server), ("method", method)], 1);
-        metrics::REQUEST_DURATIONS.observe(&[("host", &server), ("verb", method)], begun.elapsed());
+        metrics::REQUEST_DURATIONS.observe(&[("host", &server), ("verb", method)], started_at.elapsed());
 
         match response {
             Ok((code, response)) if code.is_success() => return Ok(response),
@@ -50,8 +50,8 @@ async fn send(
     body: &Value,
 ) -> anyhow::Result<(http::StatusCode, Value)> {
     let bytes = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-    let format = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let request = http::Request::builder().method(method).uri(path).header("content-type", format);
+    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let request = http::Request::builder().method(method).uri(path).header("content-type", content_type);
     let request = request.body(tonic::body::Body::new(Full::new(bytes)))?;
     let channel = link.channel(server)?;
     let (head, body) = channel.clone().oneshot(request).await?.into_parts();
@@ -64,10 +64,10 @@ impl RuntimeClasses for ApiRuntimeClasses {
     fn handler(&self, class: String) -> BoxFuture<'static, Result<String, NodeError>> {
         let link = self.0.clone();
         Box::pin(async move {
-            let found =
+            let runtime_class =
                 request(&link, "GET", &format!("/apis/node.k8s.io/v1/runtimeclasses/{class}"), &Value::Null).await;
-            let found = found.map_err(|cause| NodeError::ReadRuntimeClass { class, cause })?;
-            Ok(found["handler"].as_str().unwrap_or_default().to_owned())
+            let runtime_class = runtime_class.map_err(|cause| NodeError::ReadRuntimeClass { class, cause })?;
+            Ok(runtime_class["handler"].as_str().unwrap_or_default().to_owned())
         })
     }
 }

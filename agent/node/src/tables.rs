@@ -45,20 +45,20 @@ pub struct Tables {
 }
 
 /// Inserts or removes an object. An unchanged object retains its `Arc`, so a repeated update wakes no consumer.
-fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, settle: impl Fn(&T, &mut T)) {
+fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, merge: impl Fn(&T, &mut T)) {
     let key = (object.namespace.clone(), object.name.clone());
     if object.json.is_empty() {
         table.remove(&key);
         return;
     }
     match T::decode(&object.json) {
-        Ok(mut now) => {
+        Ok(mut decoded) => {
             let before = table.get(&key);
             if let Some(before) = &before {
-                settle(before, &mut now);
+                merge(before, &mut decoded);
             }
-            if before.is_none_or(|before| **before != now) {
-                table.insert(key, Arc::new(now));
+            if before.is_none_or(|before| **before != decoded) {
+                table.insert(key, Arc::new(decoded));
             }
         }
         Err(error) => {
@@ -69,22 +69,22 @@ fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, settle:
 
 /// Preserves a deletion timestamp. A server that has just started may withhold a deletion that another server already
 /// sent.
-fn preserve_deletion(before: &Pod, now: &mut Pod) {
-    let deleted = &before.metadata;
-    let now = &mut now.metadata;
-    if deleted.deletion_timestamp.is_some() && now.deletion_timestamp.is_none() && deleted.uid == now.uid {
-        now.deletion_timestamp.clone_from(&deleted.deletion_timestamp);
-        now.deletion_grace_period_seconds = deleted.deletion_grace_period_seconds;
+fn preserve_deletion(before: &Pod, updated: &mut Pod) {
+    let previous = &before.metadata;
+    let updated = &mut updated.metadata;
+    if previous.deletion_timestamp.is_some() && updated.deletion_timestamp.is_none() && previous.uid == updated.uid {
+        updated.deletion_timestamp.clone_from(&previous.deletion_timestamp);
+        updated.deletion_grace_period_seconds = previous.deletion_grace_period_seconds;
     }
 }
 
 /// Removes the objects that are missing from a snapshot.
 fn retain_listed<T>(table: &mut ObjectMap<T>, resource: &str, objects: &[Object]) {
-    let named = objects.iter().filter(|object| object.resource == resource);
-    let named: BTreeSet<_> = named.map(|object| (object.namespace.as_str(), object.name.as_str())).collect();
-    let gone: Vec<Key> =
-        table.keys().filter(|(namespace, name)| !named.contains(&(namespace, name))).cloned().collect();
-    for key in &gone {
+    let listed = objects.iter().filter(|object| object.resource == resource);
+    let listed: BTreeSet<_> = listed.map(|object| (object.namespace.as_str(), object.name.as_str())).collect();
+    let unlisted: Vec<Key> =
+        table.keys().filter(|(namespace, name)| !listed.contains(&(namespace, name))).cloned().collect();
+    for key in &unlisted {
         table.remove(key);
     }
 }
@@ -103,11 +103,19 @@ impl Tables {
 
     /// Applies an update. The first one of a session is a snapshot, which removes unlisted objects.
     pub fn apply(&mut self, objects: &[Object], revision: u64, is_snapshot: bool) {
-        let slices = self.slices.clone();
-        let ingresses = self.ingresses.clone();
-        let known = self.desired.secrets.clone();
-        let DesiredState { pods, config_maps, secrets, services, volumes, removals, revision: reached, synced } =
-            &mut self.desired;
+        let previous_slices = self.slices.clone();
+        let previous_ingresses = self.ingresses.clone();
+        let previous_secrets = self.desired.secrets.clone();
+        let DesiredState {
+            pods,
+            config_maps,
+            secrets,
+            services,
+            volumes,
+            removals,
+            revision: applied_revision,
+            synced,
+        } = &mut self.desired;
         if is_snapshot {
             retain_listed(pods, "pods", objects);
             retain_listed(config_maps, "configmaps", objects);
@@ -150,9 +158,9 @@ impl Tables {
         }
 
         *synced = true;
-        *reached = revision;
-        self.select_proxy_secrets(&ingresses, &known);
-        for ((namespace, name), before, after) in slices.differences(&self.slices) {
+        *applied_revision = revision;
+        self.select_proxy_secrets(&previous_ingresses, &previous_secrets);
+        for ((namespace, name), before, after) in previous_slices.differences(&self.slices) {
             if let Some(service) = before.and_then(|slice| service_of(slice, namespace)) {
                 self.slices_of.remove(&(service, name.clone()));
             }
@@ -180,10 +188,10 @@ impl Tables {
         for key in changed {
             let first_user = self.password_users.range((key.clone(), String::new())..).next();
             let has_user = first_user.is_some_and(|(secret, _)| *secret == key);
-            let is_pair = |secret: &Secret| {
+            let is_tls_secret = |secret: &Secret| {
                 secret.data.as_ref().is_some_and(|data| data.contains_key("tls.crt") && data.contains_key("tls.key"))
             };
-            match self.desired.secrets.get(&key).filter(|secret| has_user || is_pair(secret)) {
+            match self.desired.secrets.get(&key).filter(|secret| has_user || is_tls_secret(secret)) {
                 Some(secret) => self.proxy_secrets.insert(key, secret.clone()),
                 None => self.proxy_secrets.remove(&key),
             }
@@ -192,8 +200,8 @@ impl Tables {
 
     /// The slices of a service, in order of name.
     pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        let from = self.slices_of.range((service.clone(), String::new())..);
-        let names = from.take_while(|(owner, _)| owner == service).map(|(_, name)| name);
+        let entries = self.slices_of.range((service.clone(), String::new())..);
+        let names = entries.take_while(|(owner, _)| owner == service).map(|(_, name)| name);
         names.filter_map(|name| self.slices.get(&(service.0.clone(), name.clone())).cloned()).collect()
     }
 

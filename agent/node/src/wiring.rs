@@ -36,7 +36,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
     let dir = options.data_dir.join("agent");
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    let _only_one = machine::lock(&dir)?;
+    let _data_dir_lock = machine::lock(&dir)?;
     identity::check_unique(&options.data_dir)?;
 
     let tasks = Tasks::new(());

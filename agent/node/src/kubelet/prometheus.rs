@@ -11,18 +11,19 @@ pub fn seconds(us: u64) -> f64 {
 
 /// Appends the time of measurement to every sample. metrics-server requires it, and `prometheus-client` cannot write
 /// it.
-fn add_timestamps(text: &str, at_ms: u64) -> String {
-    let stamp = |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("{line} {at_ms}\n") };
+fn add_timestamps(text: &str, timestamp_ms: u64) -> String {
+    let stamp =
+        |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("{line} {timestamp_ms}\n") };
     text.lines().map(stamp).collect()
 }
 
 /// CPU and memory of the node, its pods and their containers.
 pub fn resources(sample: &UsageSample) -> String {
     let pods = sample.pods.iter().map(|pod| (labels(&[("namespace", &pod.namespace), ("pod", &pod.name)]), pod));
-    let containers = pods.clone().flat_map(|(of_pod, pod)| {
+    let containers = pods.clone().flat_map(|(pod_labels, pod)| {
         pod.containers
             .iter()
-            .map(move |container| ([labels(&[("container", &container.name)]), of_pod.clone()].concat(), container))
+            .map(move |container| ([labels(&[("container", &container.name)]), pod_labels.clone()].concat(), container))
     });
 
     let cpu = "Cumulative CPU time, in core-seconds";
@@ -52,9 +53,9 @@ pub fn resources(sample: &UsageSample) -> String {
         ),
     ];
 
-    let started = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
+    let start_times = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
     add_timestamps(&measured.concat(), sample.at_ms)
-        + &family("container_start_time_seconds", "Start time, in seconds since the epoch", started)
+        + &family("container_start_time_seconds", "Start time, in seconds since the epoch", start_times)
         + &single("resource_scrape_error", "1 if a measurement failed", 0.0)
 }
 
@@ -67,8 +68,12 @@ pub fn health() -> String {
 /// The remaining lifetimes of the client and the serving certificate.
 pub fn certificates([client, server]: &[ReloadableCert; 2]) -> String {
     let gauge = |role: &str, certificate: &ReloadableCert| {
-        let left = certificate.pair().seconds_left().unwrap_or_default() as f64;
-        single(&format!("kubelet_certificate_manager_{role}_ttl_seconds"), "Time until the certificate expires", left)
+        let ttl_seconds = certificate.pair().seconds_left().unwrap_or_default() as f64;
+        single(
+            &format!("kubelet_certificate_manager_{role}_ttl_seconds"),
+            "Time until the certificate expires",
+            ttl_seconds,
+        )
     };
     gauge("client", client) + &gauge("server", server)
 }
@@ -88,11 +93,11 @@ fn volume_counts(pods: &[((String, String), PodSnapshot)]) -> String {
 }
 
 /// The agent's own metrics.
-pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], answered: [u64; 6]) -> String {
+pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], response_counts: [u64; 6]) -> String {
     let sandboxes = pods.iter().filter(|(_, pod)| pod.sandbox.is_some()).count() as f64;
     let containers = pods.iter().flat_map(|(_, pod)| &pod.containers);
     let running = containers.filter(|(_, container)| container.running.is_some()).count() as f64;
-    let responses = (1..6).map(|class| (labels(&[("status", &format!("{class}xx"))]), answered[class] as f64));
+    let responses = (1..6).map(|class| (labels(&[("status", &format!("{class}xx"))]), response_counts[class] as f64));
 
     [
         family("kubelet_node_name", "The node's name, always 1", [(labels(&[("node", node)]), 1.0)]),

@@ -60,7 +60,7 @@ impl UsageSample {
             node.disk = [disk.blocks() * size, disk.blocks_available() * size, disk.files(), disk.files_available()];
         }
 
-        let mut found = Vec::new();
+        let mut pod_samples = Vec::new();
         for ((namespace, name), pod) in pods.all() {
             let Some(sandbox) = pod.sandbox else { continue };
             let running = pod.containers.into_iter().filter_map(|(name, container)| {
@@ -68,7 +68,7 @@ impl UsageSample {
                 Some(ContainerSample { name, started_ms: container.started_ms.unwrap_or_default(), stats })
             });
             let containers = running.collect();
-            found.push(PodSample {
+            pod_samples.push(PodSample {
                 namespace,
                 name,
                 uid: pod.uid,
@@ -78,7 +78,7 @@ impl UsageSample {
             });
         }
 
-        UsageSample { at_ms: now_ms(), node, pods: found }
+        UsageSample { at_ms: now_ms(), node, pods: pod_samples }
     }
 }
 
@@ -89,15 +89,19 @@ impl NodeSample {
         let ticks: Vec<u64> =
             line("cpu ").into_iter().flat_map(str::split_whitespace).filter_map(|field| field.parse().ok()).collect();
         // user, nice, system, (idle, iowait), irq, softirq, steal; guest time is already included in the first two.
-        let busy: u64 =
-            ticks.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, count)| count).sum();
+        let busy_ticks: u64 = ticks
+            .iter()
+            .enumerate()
+            .filter(|(column, _)| !matches!(column, 3 | 4) && *column < 8)
+            .map(|(_, count)| count)
+            .sum();
 
-        let boot: u64 = line("btime ").and_then(|text| text.trim().parse().ok()).unwrap_or_default();
+        let boot_seconds: u64 = line("btime ").and_then(|text| text.trim().parse().ok()).unwrap_or_default();
         let memory = Memory::read(memory);
 
         NodeSample {
-            boot_ms: boot * 1000,
-            cpu_usage_us: busy * TICK_US,
+            boot_ms: boot_seconds * 1000,
+            cpu_usage_us: busy_ticks * TICK_US,
             memory_bytes: memory.capacity_bytes,
             used_bytes: memory.used_bytes,
             working_set_bytes: memory.working_set_bytes,

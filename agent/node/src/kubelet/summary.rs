@@ -34,27 +34,28 @@ fn counts(sample: &UsageSample) -> CpuCounters {
 impl CpuRates {
     /// Returns CPU usage in nanocores since the baseline, or nothing without a usable baseline.
     pub fn of(&self, sample: &UsageSample) -> CpuCounters {
-        let now = counts(sample);
+        let counters = counts(sample);
         let mut baseline = self.0.lock();
-        let (then_ms, earlier) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
-        let span_ms = sample.at_ms.saturating_sub(*then_ms);
+        let (baseline_ms, baseline_counters) = baseline.get_or_insert_with(|| (sample.at_ms, counters.clone()));
+        let span_ms = sample.at_ms.saturating_sub(*baseline_ms);
 
         let rate = |(name, count): (&String, &u64)| {
-            let used_us = count.checked_sub(*earlier.get(name)?)?;
+            let used_us = count.checked_sub(*baseline_counters.get(name)?)?;
             Some((name.clone(), used_us.saturating_mul(1_000_000) / span_ms))
         };
-        let rates = if SPAN_MS.contains(&span_ms) { now.iter().filter_map(rate).collect() } else { CpuCounters::new() };
+        let rates =
+            if SPAN_MS.contains(&span_ms) { counters.iter().filter_map(rate).collect() } else { CpuCounters::new() };
 
         if span_ms >= BASELINE_MAX_AGE_MS {
-            *baseline = Some((sample.at_ms, now));
+            *baseline = Some((sample.at_ms, counters));
         }
         rates
     }
 }
 
 fn time(ms: u64) -> Value {
-    let at = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default()).unwrap_or_default();
-    json!(skiff_types::meta::format_time(at))
+    let timestamp = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default()).unwrap_or_default();
+    json!(skiff_types::meta::format_time(timestamp))
 }
 
 fn cpu(at_ms: u64, usage_us: u64, rate: Option<&u64>) -> Value {
@@ -71,47 +72,47 @@ fn memory(at_ms: u64, stats: &Stats) -> Value {
 
 /// Builds the summary.
 pub fn of(node: &str, sample: &UsageSample, rates: &CpuCounters) -> Value {
-    let at = sample.at_ms;
+    let at_ms = sample.at_ms;
     let usage = &sample.node;
-    let [capacity, free, files, files_free] = usage.disk;
+    let [capacity, free, inodes, inodes_free] = usage.disk;
 
     json!({
         "node": {
             "nodeName": node,
             "startTime": time(usage.boot_ms),
-            "cpu": cpu(at, usage.cpu_usage_us, rates.get("")),
+            "cpu": cpu(at_ms, usage.cpu_usage_us, rates.get("")),
             "memory": {
-                "time": time(at),
+                "time": time(at_ms),
                 "availableBytes": usage.memory_bytes.saturating_sub(usage.working_set_bytes),
                 "usageBytes": usage.used_bytes,
                 "workingSetBytes": usage.working_set_bytes,
             },
             "fs": {
-                "time": time(at),
+                "time": time(at_ms),
                 "availableBytes": free, "capacityBytes": capacity, "usedBytes": capacity.saturating_sub(free),
-                "inodesFree": files_free, "inodes": files, "inodesUsed": files.saturating_sub(files_free),
+                "inodesFree": inodes_free, "inodes": inodes, "inodesUsed": inodes.saturating_sub(inodes_free),
             },
         },
-        "pods": sample.pods.iter().map(|sampled| pod(at, sampled, rates)).collect::<Vec<_>>(),
+        "pods": sample.pods.iter().map(|sampled| pod(at_ms, sampled, rates)).collect::<Vec<_>>(),
     })
 }
 
-fn pod(at: u64, pod: &PodSample, rates: &CpuCounters) -> Value {
+fn pod(at_ms: u64, pod: &PodSample, rates: &CpuCounters) -> Value {
     let containers = pod.containers.iter().map(|container| {
         let rate = rates.get(&format!("{}/{}/{}", pod.uid, container.name, container.started_ms));
         json!({
             "name": container.name,
             "startTime": time(container.started_ms),
-            "cpu": cpu(at, container.stats.cpu_usage_us, rate),
-            "memory": memory(at, &container.stats),
+            "cpu": cpu(at_ms, container.stats.cpu_usage_us, rate),
+            "memory": memory(at_ms, &container.stats),
         })
     });
     json!({
         "podRef": {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid},
         "startTime": time(pod.start_ms),
         "containers": containers.collect::<Vec<_>>(),
-        "cpu": cpu(at, pod.stats.cpu_usage_us, rates.get(&pod.uid)),
-        "memory": memory(at, &pod.stats),
+        "cpu": cpu(at_ms, pod.stats.cpu_usage_us, rates.get(&pod.uid)),
+        "memory": memory(at_ms, &pod.stats),
         "process_stats": {"process_count": pod.stats.pids},
     })
 }

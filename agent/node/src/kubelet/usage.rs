@@ -15,30 +15,31 @@ const FIRST_INTERVAL: Duration = Duration::from_secs(2);
 /// Samples and reports usage until the agent exits.
 pub async fn report(kubelet: Kubelet, link: &Link) -> TaskResult {
     let rates = CpuRates::default();
-    let mut before_ms = 0;
-    let mut wait = FIRST_INTERVAL;
+    let mut previous_ms = 0;
+    let mut interval = FIRST_INTERVAL;
 
     loop {
         let sample =
             kubelet.sample().await.map_err(|(_, error)| anyhow::anyhow!("sampling usage: {}", error.trim()))?;
         let rates = rates.of(&sample);
-        if before_ms > 0 {
-            link.report_usage(usage(&sample, &rates, sample.at_ms.saturating_sub(before_ms)));
+        if previous_ms > 0 {
+            link.report_usage(usage(&sample, &rates, sample.at_ms.saturating_sub(previous_ms)));
         }
-        before_ms = sample.at_ms;
+        previous_ms = sample.at_ms;
 
-        tokio::time::sleep(std::mem::replace(&mut wait, REPORT_INTERVAL)).await;
+        tokio::time::sleep(interval).await;
+        interval = REPORT_INTERVAL;
     }
 }
 
 fn usage(sample: &UsageSample, rates: &CpuCounters, window_ms: u64) -> pb::Usage {
     let pods = sample.pods.iter().map(|pod| {
         let containers = pod.containers.iter().map(|container| {
-            let known = rates.get(&format!("{}/{}/{}", pod.uid, container.name, container.started_ms));
+            let rate = rates.get(&format!("{}/{}/{}", pod.uid, container.name, container.started_ms));
             // For a container that is new since the last sample, use the average since its start.
-            let runs_ms = sample.at_ms.saturating_sub(container.started_ms).max(1);
-            let since_start = || container.stats.cpu_usage_us.saturating_mul(1_000_000) / runs_ms;
-            let cpu_nano = known.copied().unwrap_or_else(since_start);
+            let uptime_ms = sample.at_ms.saturating_sub(container.started_ms).max(1);
+            let lifetime_average = || container.stats.cpu_usage_us.saturating_mul(1_000_000) / uptime_ms;
+            let cpu_nano = rate.copied().unwrap_or_else(lifetime_average);
             let used = pb::Used { cpu_nano, memory_bytes: container.stats.working_set_bytes };
             pb::ContainerUsage { name: container.name.clone(), used: Some(used) }
         });

@@ -15,8 +15,9 @@ const RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 impl Link {
     /// Whether this node's certificate was issued by a CA other than the current issuer.
     fn has_outdated_issuer(&self) -> bool {
-        let wanted = self.inner.issuer.borrow();
-        !wanted.is_empty() && skiff_identity::issuer_hash(&self.inner.own.pair().certificate).as_ref() != Some(&*wanted)
+        let current_issuer = self.inner.issuer.borrow();
+        !current_issuer.is_empty()
+            && skiff_identity::issuer_hash(&self.inner.own.pair().certificate).as_ref() != Some(&*current_issuer)
     }
 
     /// Renews the certificate through any server at half its lifetime, or when the issuing CA changes. An expired
@@ -25,15 +26,15 @@ impl Link {
         let mut issuer = self.inner.issuer.subscribe();
         let mut clock = skiff_daemon::clock::ClockSteps::subscribe();
         loop {
-            let another = self.has_outdated_issuer();
-            let due_in = if another { RENEW_RETRY_DELAY } else { self.inner.own.pair().renewal_in() };
+            let is_issuer_outdated = self.has_outdated_issuer();
+            let due_in = if is_issuer_outdated { RENEW_RETRY_DELAY } else { self.inner.own.pair().renewal_in() };
             tokio::select! {
                 () = tokio::time::sleep(due_in.clamp(RENEW_RETRY_DELAY, RENEW_CHECK_INTERVAL)) => {}
                 _ = issuer.changed() => {}
                 _ = clock.stepped() => {}
             }
-            let another = self.has_outdated_issuer();
-            if !another && !self.inner.own.pair().renewal_due() {
+            let is_issuer_outdated = self.has_outdated_issuer();
+            if !is_issuer_outdated && !self.inner.own.pair().renewal_due() {
                 tasks::report_success();
                 continue;
             }
@@ -41,7 +42,7 @@ impl Link {
             let renewed = self.renew_at_any_server().await.context("could not renew this node's certificate");
             if tasks::report(renewed).is_some() {
                 tracing::info!("this node's certificate was renewed");
-                if another {
+                if is_issuer_outdated {
                     self.inner.redial.send_modify(|generation| *generation += 1);
                 }
             }
@@ -62,8 +63,8 @@ impl Link {
 
     /// Handles a server's rejection of this node as unknown.
     pub(super) async fn handle_rejection(&self, addr: &str, error: &anyhow::Error) {
-        let step = self.inner.rejections.lock().rejected(Instant::now());
-        match step {
+        let action = self.inner.rejections.lock().rejected(Instant::now());
+        match action {
             RemovalAction::Nothing => {}
             RemovalAction::Report => {
                 // The runner omits a line that closely follows another, and this one is not repeated.

@@ -72,7 +72,7 @@ impl Gateway {
         while self
             .misses()
             .get(&server)
-            .is_none_or(|(count, last)| *count < MISSES_MAX || last.elapsed() >= RETRY_EVERY)
+            .is_none_or(|(count, last_miss_at)| *count < MISSES_MAX || last_miss_at.elapsed() >= RETRY_EVERY)
         {
             let stream = grpc::dial(None, &self.address, tls.clone()).await.ok()?;
             if has_address(&stream, server.ip()) {
@@ -80,9 +80,9 @@ impl Gateway {
             }
 
             let mut misses = self.misses();
-            let (count, last) = misses.entry(server).or_insert((0, Instant::now()));
+            let (count, last_miss_at) = misses.entry(server).or_insert((0, Instant::now()));
             *count = count.saturating_add(1);
-            *last = Instant::now();
+            *last_miss_at = Instant::now();
             if *count == MISSES_LOGGED {
                 tracing::warn!(
                     "cannot reach the server at {server}, directly or through {}; unless it is down, make it reachable: the leader must receive this node's heartbeats",

@@ -20,26 +20,26 @@ const BEAT_EVERY: Duration = Duration::from_millis(250);
 const BEAT_MIN_MS: u64 = 50;
 const BEAT_MAX_MS: u64 = 1000;
 /// Maximum number of heartbeats awaiting a response.
-const SENT_MAX: usize = 64;
+const MAX_PENDING_BEATS: usize = 64;
 /// Maximum number of probe results in one heartbeat.
-const REACHED_MAX: usize = 64;
+const MAX_PROBE_RESULTS: usize = 64;
 
 /// Send times of recent heartbeats by sequence number, in milliseconds since boot.
 #[derive(Default)]
 struct SendTimes(Mutex<VecDeque<(u64, u64)>>);
 
 impl SendTimes {
-    fn note(&self, sequence: u64) {
-        let mut sent = self.0.lock();
-        if sent.len() == SENT_MAX {
-            sent.pop_front();
+    fn record(&self, sequence: u64) {
+        let mut sent_times = self.0.lock();
+        if sent_times.len() == MAX_PENDING_BEATS {
+            sent_times.pop_front();
         }
-        sent.push_back((sequence, boottime_ms()));
+        sent_times.push_back((sequence, boottime_ms()));
     }
 
-    fn at(&self, sequence: u64) -> Option<u64> {
-        let sent = self.0.lock();
-        sent.iter().find(|(number, _)| *number == sequence).map(|(_, at_ms)| *at_ms)
+    fn sent_ms(&self, sequence: u64) -> Option<u64> {
+        let sent_times = self.0.lock();
+        sent_times.iter().find(|(number, _)| *number == sequence).map(|(_, at_ms)| *at_ms)
     }
 }
 
@@ -62,13 +62,13 @@ impl Link {
         let certificate = self.inner.own.pair().certificate;
         let channel = self.channel(addr)?;
 
-        let (send, beats) = mpsc::channel(4);
-        let (report_reached, reached) = mpsc::channel(REACHED_MAX);
+        let (sender, beats) = mpsc::channel(4);
+        let (report_reached, reached) = mpsc::channel(MAX_PROBE_RESULTS);
         let every_ms = AtomicU64::new(BEAT_EVERY.as_millis() as u64);
         let sent = SendTimes::default();
         tokio::select! {
             result = self.receive_responses(channel, beats, &every_ms, &sent, &report_reached, failures) => Ok(result?),
-            () = self.send_beats(send, &certificate, &every_ms, &sent, reached) => Ok(()),
+            () = self.send_beats(sender, &certificate, &every_ms, &sent, reached) => Ok(()),
             _ = redial.changed() => Ok(()),
         }
     }
@@ -78,7 +78,7 @@ impl Link {
         channel: Channel,
         beats: mpsc::Receiver<pb::Beat>,
         every_ms: &AtomicU64,
-        sent: &SendTimes,
+        send_times: &SendTimes,
         reached: &mpsc::Sender<String>,
         failures: &mut StreamFailures,
     ) -> Result<(), tonic::Status> {
@@ -92,7 +92,7 @@ impl Link {
             if response.every_ms > 0 {
                 every_ms.store(u64::from(response.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
             }
-            if let Some(sent_ms) = sent.at(response.renewed).filter(|_| self.is_own_cluster(&cluster)) {
+            if let Some(sent_ms) = send_times.sent_ms(response.renewed).filter(|_| self.is_own_cluster(&cluster)) {
                 let renew = |lease: &mut skiff_pods::Lease| {
                     lease.renew(sent_ms + LEASE_MS, response.revision, boottime_ms());
                 };
@@ -114,29 +114,29 @@ impl Link {
 
     async fn send_beats(
         &self,
-        send: mpsc::Sender<pb::Beat>,
+        sender: mpsc::Sender<pb::Beat>,
         certificate: &str,
         every_ms: &AtomicU64,
-        sent: &SendTimes,
+        send_times: &SendTimes,
         mut probe_results: mpsc::Receiver<String>,
     ) {
         let mut reached = Vec::new();
-        let mut now = self.inner.beat_now.subscribe();
+        let mut beat_requests = self.inner.beat_now.subscribe();
         let mut usage = self.inner.usage.subscribe();
         usage.mark_changed();
         let mut health = self.inner.health.subscribe();
         health.mark_changed();
 
-        let mut trusted = self.inner.trust.pem();
-        let mut stance = skiff_identity::trust_fingerprint(&trusted, certificate);
+        let mut trusted_bundle = self.inner.trust.pem();
+        let mut fingerprint = skiff_identity::trust_fingerprint(&trusted_bundle, certificate);
         let mut sequence = 0;
 
         loop {
             // Parsing the certificates costs more than the rest of a heartbeat.
-            let trusted_now = self.inner.trust.pem();
-            if trusted_now != trusted {
-                stance = skiff_identity::trust_fingerprint(&trusted_now, certificate);
-                trusted = trusted_now;
+            let current_bundle = self.inner.trust.pem();
+            if current_bundle != trusted_bundle {
+                fingerprint = skiff_identity::trust_fingerprint(&current_bundle, certificate);
+                trusted_bundle = current_bundle;
             }
 
             sequence += 1;
@@ -148,7 +148,7 @@ impl Link {
                 sequence,
                 shutting_down: self.inner.stopping.load(Ordering::Acquire),
                 applied: self.inner.applied.load(Ordering::Acquire),
-                stance: stance.clone(),
+                stance: fingerprint.clone(),
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
                 health_json: if has_new_health { health.borrow_and_update().clone() } else { Default::default() },
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
@@ -159,14 +159,14 @@ impl Link {
             };
 
             // Record the time before sending, because the servers count from arrival.
-            sent.note(sequence);
-            if send.send(beat).await.is_err() {
+            send_times.record(sequence);
+            if sender.send(beat).await.is_err() {
                 return;
             }
 
             tokio::select! {
-                _ = now.changed() => {}
-                _ = probe_results.recv_many(&mut reached, REACHED_MAX) => {}
+                _ = beat_requests.changed() => {}
+                _ = probe_results.recv_many(&mut reached, MAX_PROBE_RESULTS) => {}
                 () = tokio::time::sleep(Duration::from_millis(every_ms.load(Ordering::Relaxed))) => {}
             }
         }

@@ -248,7 +248,9 @@ impl Link {
     pub fn addresses(&self) -> Vec<String> {
         let mut addresses = self.advertised();
         let configured = &self.inner.gateway.address;
-        addresses.extend((!addresses.contains(configured)).then(|| configured.clone()));
+        if !addresses.contains(configured) {
+            addresses.push(configured.clone());
+        }
         addresses
     }
 
@@ -261,9 +263,9 @@ impl Link {
     }
 
     /// Simulates a partition from all servers for a duration. Pods keep running.
-    pub fn disconnect_for(&self, how_long: Duration) {
-        tracing::warn!("drill: disconnecting this node from the servers for {:.1} s", how_long.as_secs_f64());
-        *self.inner.silent_until.lock() = Some(Instant::now() + how_long);
+    pub fn disconnect_for(&self, duration: Duration) {
+        tracing::warn!("drill: disconnecting this node from the servers for {:.1} s", duration.as_secs_f64());
+        *self.inner.silent_until.lock() = Some(Instant::now() + duration);
         self.inner.redial.send_modify(|generation| *generation += 1);
     }
 
@@ -381,25 +383,25 @@ impl Link {
 
     /// Runs sessions in a loop, rotating through the servers.
     pub async fn session_loop(self) -> TaskResult {
-        let mut turn = 0;
+        let mut server_index = 0;
         let mut reported_at = Instant::now();
 
         loop {
             let servers = self.addresses();
-            let addr = &servers[turn % servers.len()];
-            let mut stays = false;
+            let addr = &servers[server_index % servers.len()];
+            let mut should_retry_server = false;
             let result = self.session(addr).await;
             self.inner.has_session.store(false, Ordering::Relaxed);
 
             match result {
                 Ok(()) => tracing::debug!(addr, "session closed"),
                 Err(error) if error.is::<NodeRemoved>() => self.handle_rejection(addr, &error).await,
-                Err(error) => stays = self.note_failure(addr, &error, &mut reported_at),
+                Err(error) => should_retry_server = self.note_failure(addr, &error, &mut reported_at),
             }
 
             // Servers may have joined during the session, and the next index could then be the same, dead server.
-            turn = self.addresses().iter().position(|server| server == addr).unwrap_or(turn);
-            turn += usize::from(!stays);
+            server_index = self.addresses().iter().position(|server| server == addr).unwrap_or(server_index);
+            server_index += usize::from(!should_retry_server);
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -410,9 +412,9 @@ impl Link {
         let addresses = self.addresses();
         let mut outage = self.inner.outage.lock();
 
-        let first = outage.fail(addr, error.root_cause().to_string(), &addresses);
-        let lasting = || outage.describe(&addresses).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
-        if let Some(causes) = first.or_else(lasting) {
+        let new_outage = outage.fail(addr, error.root_cause().to_string(), &addresses);
+        let ongoing_outage = || outage.describe(&addresses).filter(|_| reported_at.elapsed() > OUTAGE_REPORT_EVERY);
+        if let Some(causes) = new_outage.or_else(ongoing_outage) {
             let message =
                 format!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
             tasks::report_error(&message);
@@ -436,7 +438,7 @@ impl Link {
     async fn session(&self, addr: &str) -> anyhow::Result<()> {
         let inner = &self.inner;
         let mut redial = inner.redial.subscribe();
-        let (send, outgoing) = mpsc::channel(64);
+        let (sender, outgoing) = mpsc::channel(64);
 
         let object = inner.machine.object(&inner.state.lock());
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
@@ -444,7 +446,7 @@ impl Link {
         let revision = if is_restored { 0 } else { inner.tables.borrow().desired.revision };
         let capabilities = skiff_proto::capabilities::of_agent();
         let register = pb::Register { node, node_json: object.to_string().into(), revision, capabilities };
-        send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
+        sender.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
 
         let mut client = grpc::client(self.channel(addr)?);
         let to_error = |status: &tonic::Status| match status.code() {
@@ -461,9 +463,9 @@ impl Link {
 
         inner.outbox.lock().start_session();
         inner.wake.notify_one();
-        let enqueue = self.clone().send_loop(send);
+        let send_messages = self.clone().send_loop(sender);
 
-        let handle_message = async {
+        let receive_messages = async {
             let mut decoder = Reassembler::default();
             let mut is_first = true;
             loop {
@@ -483,8 +485,8 @@ impl Link {
         };
 
         tokio::select! {
-            result = handle_message => result,
-            result = enqueue => result,
+            result = receive_messages => result,
+            result = send_messages => result,
             _ = redial.changed() => Ok(()),
         }
     }
@@ -540,7 +542,7 @@ impl Link {
 
     /// Sets the Ingress response counts for the next heartbeats, and returns whether there were new responses.
     pub fn report_responses(&self, responses: pb::Responses) -> bool {
-        self.inner.responses.lock().replace(responses).is_some_and(|before| before.total != responses.total)
+        self.inner.responses.lock().replace(responses).is_some_and(|previous| previous.total != responses.total)
     }
 
     fn apply_update(&self, update: &ObjectUpdate) {
@@ -548,22 +550,22 @@ impl Link {
         tables.apply(&update.objects, update.revision, update.complete);
         self.inner.outbox.lock().observe(&tables.desired, &update.objects);
         let is_ready = self.inner.state.lock().is_ready();
-        let is_mistaken = is_status_stale(&tables, self.inner.machine.name(), is_ready, &update.objects);
+        let needs_correction = is_status_stale(&tables, self.inner.machine.name(), is_ready, &update.objects);
         self.inner.tables.send_replace(Arc::new(tables));
-        if is_mistaken || self.inner.outbox.lock().has_overwritten() {
+        if needs_correction || self.inner.outbox.lock().has_overwritten() {
             self.inner.corrections.lock().schedule(Instant::now());
         }
         self.inner.wake.notify_one();
     }
 
     /// Sends queued messages for the duration of the session.
-    async fn send_loop(self, send: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
+    async fn send_loop(self, sender: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
         let mut resend_at = Instant::now() + STATUS_EVERY;
         loop {
             let messages = self.inner.outbox.lock().take();
             for message in messages {
                 let message = pb::FromAgent { message: Some(message) };
-                tokio::time::timeout(SEND_TIMEOUT, send.send(message)).await??;
+                tokio::time::timeout(SEND_TIMEOUT, sender.send(message)).await??;
             }
 
             let correct_at = self.inner.corrections.lock().next;
@@ -582,13 +584,13 @@ impl Link {
     /// Maintains a heartbeat task and a call listener for every server.
     pub async fn connect_to_all_servers(self) -> TaskResult {
         let mut servers = self.inner.servers.subscribe();
-        let mut held: BTreeMap<String, Tasks<(Link, String)>> = BTreeMap::new();
+        let mut server_tasks: BTreeMap<String, Tasks<(Link, String)>> = BTreeMap::new();
         loop {
-            let now = servers.borrow_and_update().clone();
-            held.retain(|addr, _| now.contains(addr));
-            self.inner.connected.lock().retain(|addr, _| now.contains(addr));
-            for addr in now {
-                held.entry(addr.clone()).or_insert_with(|| {
+            let advertised = servers.borrow_and_update().clone();
+            server_tasks.retain(|addr, _| advertised.contains(addr));
+            self.inner.connected.lock().retain(|addr, _| advertised.contains(addr));
+            for addr in advertised {
+                server_tasks.entry(addr.clone()).or_insert_with(|| {
                     let tasks = Tasks::new((self.clone(), addr.clone())).about(addr);
                     tasks.spawn("heartbeat", |(link, addr)| link.beat(addr));
                     tasks.spawn("calls", |(link, addr)| link.listen_for_calls(addr));

@@ -11,7 +11,7 @@ pub struct Outage {
     /// The last error by address.
     causes: BTreeMap<String, String>,
     failures: usize,
-    behind: usize,
+    behind_count: usize,
     is_logged: bool,
 }
 
@@ -22,7 +22,7 @@ impl Outage {
         self.causes.insert(server.into(), cause);
         self.failures += 1;
         // The first failure may only be the end of the previous session.
-        if self.is_logged || self.failures <= servers.len() || !self.covers(servers) {
+        if self.is_logged || self.failures <= servers.len() || !self.have_all_failed(servers) {
             return None;
         }
         self.is_logged = true;
@@ -39,13 +39,13 @@ impl Outage {
     /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again
     /// next.
     pub fn note_behind(&mut self, servers: &[String]) -> bool {
-        self.behind += 1;
-        self.behind <= BEHIND_MIN && self.covers(servers)
+        self.behind_count += 1;
+        self.behind_count <= BEHIND_MIN && self.have_all_failed(servers)
     }
 
     /// Whether the cluster was restored from a backup: servers remain behind, and none has newer state.
     pub fn is_restored(&self, servers: &[String]) -> bool {
-        self.behind >= BEHIND_MIN && self.covers(servers)
+        self.behind_count >= BEHIND_MIN && self.have_all_failed(servers)
     }
 
     /// Records a working session. Returns whether the outage had been logged.
@@ -53,7 +53,7 @@ impl Outage {
         std::mem::take(self).is_logged
     }
 
-    fn covers(&self, servers: &[String]) -> bool {
+    fn have_all_failed(&self, servers: &[String]) -> bool {
         servers.iter().all(|server| self.causes.contains_key(server))
     }
 }

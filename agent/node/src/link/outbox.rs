@@ -28,11 +28,11 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub fn push(&mut self, queued: Message) {
+    pub fn push(&mut self, message: Message) {
         if self.queued.len() >= QUEUE_MAX {
             self.queued.pop_front();
         }
-        self.queued.push_back(queued);
+        self.queued.push_back(message);
     }
 
     pub fn set_status(&mut self, status: pb::PodStatus) {
@@ -56,7 +56,7 @@ impl Outbox {
 
     /// Applies a control plane update. Drops entries for deleted objects, and marks overwritten pod statuses for
     /// [`Outbox::resend_overwritten`].
-    pub fn observe(&mut self, desired: &DesiredState, queued: &[pb::Object]) {
+    pub fn observe(&mut self, desired: &DesiredState, objects: &[pb::Object]) {
         let pods: BTreeSet<_> = desired.pods.values().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         self.statuses.retain(|uid, _| pods.contains(uid.as_str()));
         self.gone.retain(|uid, _| pods.contains(uid.as_str()));
@@ -66,7 +66,7 @@ impl Outbox {
         self.volumes_gone.retain(|uid, _| removals.contains(uid.as_str()));
         self.sent_gone.retain(|uid| self.gone.contains_key(uid) || self.volumes_gone.contains_key(uid));
 
-        for object in queued.iter().filter(|object| object.resource == "pods") {
+        for object in objects.iter().filter(|object| object.resource == "pods") {
             let pod = desired.pods.get(&(object.namespace.clone(), object.name.clone()));
             let mut conditions = pod.iter().filter_map(|pod| pod.status.as_ref()?.conditions.as_ref()).flatten();
             if conditions.any(|condition| condition.reason.as_deref() == Some("NodeLost")) {
@@ -90,10 +90,15 @@ impl Outbox {
         let mut messages: Vec<Message> = std::mem::take(&mut self.queued).into();
         let unsent = std::mem::take(&mut self.unsent);
         messages.extend(unsent.iter().filter_map(|uid| self.statuses.get(uid).cloned()).map(Message::PodStatus));
+
         let pods = self.gone.iter().map(|(uid, pod)| (uid, Message::PodGone(pod.clone())));
         let volumes = self.volumes_gone.iter().map(|(uid, volume)| (uid, Message::VolumeGone(volume.clone())));
-        let sent = &mut self.sent_gone;
-        messages.extend(pods.chain(volumes).filter(|(uid, _)| sent.insert((*uid).clone())).map(|(_, message)| message));
+        for (uid, message) in pods.chain(volumes) {
+            let is_unsent = self.sent_gone.insert(uid.clone());
+            if is_unsent {
+                messages.push(message);
+            }
+        }
         messages
     }
 }

@@ -14,9 +14,9 @@ impl Link {
     /// Updates the node state and reports it if it changed.
     pub fn change_state(&self, change: impl FnOnce(&mut NodeState)) {
         let mut state = self.inner.state.lock();
-        let before = state.clone();
+        let previous = state.clone();
         change(&mut state);
-        if *state != before {
+        if *state != previous {
             self.send_status(&state);
         }
     }
@@ -49,12 +49,12 @@ impl StatusCorrections {
 
 /// Whether an update shows a Ready condition that differs from the node's. The control plane may have overwritten it
 /// while the node was unreachable, or a slow server may have applied an older report after a newer one.
-pub fn is_status_stale(tables: &Tables, node_name: &str, ready: bool, objects: &[pb::Object]) -> bool {
+pub fn is_status_stale(tables: &Tables, node_name: &str, is_ready: bool, objects: &[pb::Object]) -> bool {
     let is_updated = objects.iter().any(|object| object.resource == "nodes" && object.name == node_name);
     let node = tables.nodes.get(&(String::new(), node_name.to_owned())).filter(|_| is_updated);
     let conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref()).into_iter().flatten();
-    let is = if ready { "True" } else { "False" };
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status != is)
+    let expected_status = if is_ready { "True" } else { "False" };
+    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status != expected_status)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
     let ca = dir.join("ca.crt");
     let certificate = dir.join("node.crt");
     let key = dir.join("node.key");
-    let known = dir.join("servers.json");
+    let servers_path = dir.join("servers.json");
     let configured = grpc::server_address(server).context("--server");
     let token: Option<Token> = token.as_deref().map(str::parse).transpose()?;
 
@@ -48,8 +48,9 @@ pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
             );
         }
 
-        let servers = std::fs::read(&known).ok().and_then(|known| skiff_json::from_slice::<KnownServers>(&known).ok());
-        let servers = servers.map(|known| known.servers).unwrap_or_default();
+        let stored =
+            std::fs::read(&servers_path).ok().and_then(|json| skiff_json::from_slice::<KnownServers>(&json).ok());
+        let servers = stored.map(|stored| stored.servers).unwrap_or_default();
         // A mistyped flag must not stop a node that already has server addresses.
         let configured = configured.or_else(|error| match servers.first() {
             Some(known) => {
@@ -140,12 +141,12 @@ fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Replaces the trusted CA bundle (PEM) and persists it.
 pub fn trust(dir: &Path, trust: &Trust, bundle: &str) -> anyhow::Result<()> {
-    let now = hashes(bundle)?;
+    let new_hashes = hashes(bundle)?;
     let mut former = former_hashes(dir)?;
     Trust::new(bundle)?;
-    let go: Vec<_> =
-        hashes(&trust.pem())?.into_iter().filter(|hash| !now.contains(hash) && !former.contains(hash)).collect();
-    former.extend(go);
+    let retired_hashes: Vec<_> =
+        hashes(&trust.pem())?.into_iter().filter(|hash| !new_hashes.contains(hash) && !former.contains(hash)).collect();
+    former.extend(retired_hashes);
     write(&dir.join(FORMER_CA_FILE), &former.join("\n"))?;
     write(&dir.join("ca.crt"), bundle)?;
     Ok(trust.replace(bundle)?)
@@ -167,16 +168,16 @@ pub fn remember_servers(dir: &Path, servers: &[String]) -> anyhow::Result<()> {
 
 /// Replaces a private file atomically and durably.
 pub fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
-    let unfinished = path.with_extension("tmp");
-    let run = || -> std::io::Result<()> {
+    let temp_path = path.with_extension("tmp");
+    let write_atomically = || -> std::io::Result<()> {
         use std::io::Write as _;
         let mut file =
-            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&unfinished, path)?;
+        std::fs::rename(&temp_path, path)?;
         // Sync the directory entry too before a server learns of the file's content.
         std::fs::File::open(path.parent().unwrap_or(path))?.sync_all()
     };
-    run().with_context(|| format!("writing {}", path.display()))
+    write_atomically().with_context(|| format!("writing {}", path.display()))
 }

@@ -37,12 +37,12 @@ pub enum RemovalAction {
 pub struct RejectionTracker {
     token: Option<Token>,
     since: Option<Instant>,
-    reported: bool,
+    is_reported: bool,
 }
 
 impl RejectionTracker {
     pub fn new(token: Option<Token>) -> RejectionTracker {
-        RejectionTracker { token, since: None, reported: false }
+        RejectionTracker { token, since: None, is_reported: false }
     }
 
     /// Records that a server accepted the node. Any later rejection means that it was removed.
@@ -61,8 +61,11 @@ impl RejectionTracker {
                 self.since = None;
                 RemovalAction::Join(token)
             }
-            None if !std::mem::replace(&mut self.reported, true) => RemovalAction::Report,
-            None => RemovalAction::Nothing,
+            None if self.is_reported => RemovalAction::Nothing,
+            None => {
+                self.is_reported = true;
+                RemovalAction::Report
+            }
         }
     }
 }

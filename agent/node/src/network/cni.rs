@@ -12,12 +12,10 @@ pub fn open(agent: &Agent) -> anyhow::Result<Option<Arc<CniPlugins>>> {
     let Agent { options, link, network, welcome, .. } = agent;
     let records = link.dir().join("network/cni");
     let Some(programs) = options.network.cni_dir.clone() else {
+        let mut files = std::fs::read_dir(&records).into_iter().flatten().flatten();
+        let has_records = files.any(|file| file.path().extension() == Some("json".as_ref()));
         anyhow::ensure!(
-            std::fs::read_dir(&records)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .all(|file| file.path().extension() != Some("json".as_ref())),
+            !has_records,
             "pods on this node have interfaces created by CNI plugins (see {}): set --cni-dir again, and drain the node before removing it",
             records.display()
         );
@@ -35,16 +33,16 @@ pub fn open(agent: &Agent) -> anyhow::Result<Option<Arc<CniPlugins>>> {
 /// Emits an event for each new policy that isolates a pod on this node.
 pub async fn warn_of_policies(agent: &Agent) -> TaskResult {
     let mut tables = agent.link.tables();
-    let mut known = Tables::default().policies;
+    let mut previous = Tables::default().policies;
 
     loop {
-        let now = tables.borrow_and_update().policies.clone();
-        for ((namespace, name), ..) in known.differences(&now).filter(|(_, before, _)| before.is_none()) {
+        let current = tables.borrow_and_update().policies.clone();
+        for ((namespace, name), ..) in previous.differences(&current).filter(|(_, before, _)| before.is_none()) {
             let message =
                 format!("NetworkPolicy {namespace}/{name} applies on this node only if a CNI plugin enforces it");
             agent.link.warn("NetworkPolicyNotEnforced", message);
         }
-        known = now;
+        previous = current;
         tables.changed().await?;
     }
 }

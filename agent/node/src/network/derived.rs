@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The node's desired network state, updated incrementally from the tables.
 pub struct DerivedNetworkState {
-    here: rules::LocalNode,
+    local_node: rules::LocalNode,
     /// The tables that were last applied.
     applied: Tables,
     nodes: BTreeMap<String, NodeAddresses>,
@@ -73,7 +73,7 @@ impl DerivedNetworkState {
     /// Creates an empty state. `ranges` are the cluster's CIDRs.
     pub fn new(node: String, ranges: Vec<Cidr>) -> DerivedNetworkState {
         DerivedNetworkState {
-            here: rules::LocalNode { node, zone: None },
+            local_node: rules::LocalNode { node, zone: None },
             announced: BTreeMap::new(),
             applied: Tables::default(),
             nodes: BTreeMap::new(),
@@ -88,53 +88,55 @@ impl DerivedNetworkState {
     }
 
     /// Updates the state from the current tables and server addresses.
-    pub fn update(&mut self, now: &Tables, servers: &[IpAddr]) {
-        self.update_policies(now);
-        let mut services = self.applied.services_changed(now);
-        let is_reassigned = self.update_assignments(now, &services);
-        if self.update_nodes(now, servers) || is_reassigned {
-            let external =
-                |service: &&Key| now.desired.services.get(service).is_some_and(|service| rules::is_external(service));
-            services.extend(now.desired.services.keys().filter(external).cloned());
+    pub fn update(&mut self, tables: &Tables, servers: &[IpAddr]) {
+        self.update_policies(tables);
+        let mut services = self.applied.services_changed(tables);
+        let is_reassigned = self.update_assignments(tables, &services);
+        let have_nodes_changed = self.update_nodes(tables, servers);
+        if have_nodes_changed || is_reassigned {
+            let is_external = |service: &&Key| {
+                tables.desired.services.get(service).is_some_and(|service| rules::is_external(service))
+            };
+            services.extend(tables.desired.services.keys().filter(is_external).cloned());
         }
 
-        let own_node = now.nodes.get(&(String::new(), self.here.node.clone()));
+        let own_node = tables.nodes.get(&(String::new(), self.local_node.node.clone()));
         let zone = own_node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
-        if self.here.zone.as_ref() != zone {
-            self.here.zone = zone.cloned();
-            services.extend(now.desired.services.keys().cloned());
+        if self.local_node.zone.as_ref() != zone {
+            self.local_node.zone = zone.cloned();
+            services.extend(tables.desired.services.keys().cloned());
         }
 
         for key in &services {
             // A malformed Service must not block the others.
             let _ =
-                supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key, now));
+                supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key, tables));
         }
 
-        self.applied = now.clone();
+        self.applied = tables.clone();
     }
 
-    fn update_service(&mut self, key: &Key, now: &Tables) {
+    fn update_service(&mut self, key: &Key, tables: &Tables) {
         let (namespace, name) = key;
-        let service = now.desired.services.get(key);
-        let slices = now.slices_of(key);
-        let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
+        let service = tables.desired.services.get(key);
+        let slices = tables.slices_of(key);
+        let ports = service.map(|service| rules::ports(service, &slices, &self.local_node, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
-        match service.filter(|service| skiff_objects::ingress::announcer(service) == Some(&self.here.node)) {
+        match service.filter(|service| skiff_objects::ingress::announcer(service) == Some(&self.local_node.node)) {
             Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
             None => self.announced.remove(key),
         };
     }
 
-    fn update_policies(&mut self, now: &Tables) {
+    fn update_policies(&mut self, tables: &Tables) {
         let applied = self.applied.clone();
-        for ((group, _), before, after) in applied.peers.differences(&now.peers) {
+        for ((group, _), before, after) in applied.peers.differences(&tables.peers) {
             self.policies.change_group(group, &members(before), &members(after));
         }
 
         let before = &applied.desired.pods;
-        let after = &now.desired.pods;
-        let policies = applied.policies.differences(&now.policies);
+        let after = &tables.desired.pods;
+        let policies = applied.policies.differences(&tables.policies);
         let mut namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
         let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), PodTraits::of(pod));
         for ((namespace, _), old, new) in before.differences(after) {
@@ -149,9 +151,10 @@ impl DerivedNetworkState {
 
         // The pods of a namespace share its limit, so they are evaluated together, oldest first.
         for name in namespaces {
-            let mut namespace = NamespaceEvaluator::new(now.policies.namespace(name).map(|policy| &**policy).collect());
+            let mut namespace =
+                NamespaceEvaluator::new(tables.policies.namespace(name).map(|policy| &**policy).collect());
             let mut pods: Vec<_> = after.namespace(name).collect();
-            pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
+            pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|timestamp| timestamp.0));
             for pod in pods {
                 self.isolate(&mut namespace, pod);
             }
@@ -161,12 +164,12 @@ impl DerivedNetworkState {
     fn isolate(&mut self, policies: &mut NamespaceEvaluator<'_>, pod: &Pod) {
         let [namespace, name] =
             [&pod.metadata.namespace, &pod.metadata.name].map(|text| text.clone().unwrap_or_default());
-        let decided = supervise::catch_panic("pod", &format!("{namespace}/{name}"), || {
+        let decision = supervise::catch_panic("pod", &format!("{namespace}/{name}"), || {
             Some(policies.decide(&PodTraits::of(pod)?))
         });
 
         // If evaluation fails, the pod's traffic is denied.
-        let (isolation, problem) = decided.ok().flatten().unzip();
+        let (isolation, problem) = decision.ok().flatten().unzip();
         self.policies.set_pod(uid(pod), isolation);
         self.policy_warnings.remove(uid(pod));
 
@@ -180,37 +183,38 @@ impl DerivedNetworkState {
     }
 
     /// Returns true if load balancer addresses changed.
-    fn update_assignments(&mut self, now: &Tables, changed: &BTreeSet<Key>) -> bool {
-        let mut differs = false;
+    fn update_assignments(&mut self, tables: &Tables, changed: &BTreeSet<Key>) -> bool {
+        let mut has_changed = false;
         for key in changed {
             let ips: Vec<_> =
-                now.desired.services.get(key).into_iter().flat_map(|service| rules::assigned_ips(service)).collect();
-            differs |= self.assigned.remove(key).unwrap_or_default() != ips;
+                tables.desired.services.get(key).into_iter().flat_map(|service| rules::assigned_ips(service)).collect();
+            let previous_ips = self.assigned.remove(key).unwrap_or_default();
+            has_changed |= previous_ips != ips;
             if !ips.is_empty() {
                 self.assigned.insert(key.clone(), ips);
             }
         }
 
-        if differs {
+        if has_changed {
             self.protected.assigned.clear();
             for ((namespace, _), ip) in self.assigned.iter().flat_map(|(key, ips)| ips.iter().map(move |ip| (key, ip)))
             {
                 self.protected.assigned.entry(*ip).or_default().insert(namespace.clone());
             }
         }
-        differs
+        has_changed
     }
 
     /// Returns true if the protected addresses changed.
-    fn update_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
+    fn update_nodes(&mut self, tables: &Tables, servers: &[IpAddr]) -> bool {
         let mut has_moved = false;
-        for ((_, name), _, after) in self.applied.nodes.differences(&now.nodes) {
-            let place = after.map(|node| NodeAddresses::of(node));
-            if self.nodes.get(name) != place.as_ref() {
+        for ((_, name), _, after) in self.applied.nodes.differences(&tables.nodes) {
+            let node_addresses = after.map(|node| NodeAddresses::of(node));
+            if self.nodes.get(name) != node_addresses.as_ref() {
                 has_moved = true;
-                match place {
-                    Some(place) => {
-                        self.nodes.insert(name.clone(), place);
+                match node_addresses {
+                    Some(node_addresses) => {
+                        self.nodes.insert(name.clone(), node_addresses);
                     }
                     None => {
                         self.nodes.remove(name);
@@ -220,8 +224,8 @@ impl DerivedNetworkState {
         }
 
         if has_moved {
-            let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
-            self.peers = Arc::new(others.filter_map(|(_, place)| place.peer.clone()).collect());
+            let others = self.nodes.iter().filter(|(name, _)| **name != self.local_node.node);
+            self.peers = Arc::new(others.filter_map(|(_, node_addresses)| node_addresses.peer.clone()).collect());
         }
 
         if !has_moved && self.servers == servers {
@@ -229,13 +233,14 @@ impl DerivedNetworkState {
         }
 
         self.servers = servers.to_vec();
-        let nodes = self.nodes.values().flat_map(|place| place.addresses.iter());
+        let nodes = self.nodes.values().flat_map(|node_addresses| node_addresses.addresses.iter());
         let addresses = nodes.chain(servers).copied().collect();
-        let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
-        let others = others.flat_map(|(_, place)| place.addresses.iter().copied()).collect();
-        let now = ProtectedAddresses { addresses, others, ..self.protected.clone() };
-        let before = std::mem::replace(&mut self.protected, now);
-        before != self.protected
+        let others = self.nodes.iter().filter(|(name, _)| **name != self.local_node.node);
+        let others = others.flat_map(|(_, node_addresses)| node_addresses.addresses.iter().copied()).collect();
+        let protected = ProtectedAddresses { addresses, others, ..self.protected.clone() };
+        let has_changed = protected != self.protected;
+        self.protected = protected;
+        has_changed
     }
 }
 

@@ -73,14 +73,14 @@ pub async fn rotate_keys(agent: &Agent) -> TaskResult {
     let node_key = (String::new(), agent.options.node.clone());
 
     loop {
-        tables.wait_for(|now| now.nodes.get(&node_key).is_some()).await?;
+        tables.wait_for(|tables| tables.nodes.get(&node_key).is_some()).await?;
         let published = tables.borrow().nodes.get(&node_key).and_then(|node| claim_of(node).cloned());
         let step = run_step(&agent.link, &agent.network, &agent.options.node, published.as_deref()).await;
-        let pause = agent.link.report_round(step.context("could not rotate this node's WireGuard key"));
+        let delay = agent.link.report_round(step.context("could not rotate this node's WireGuard key"));
 
-        let another =
-            tables.wait_for(|now| now.nodes.get(&node_key).and_then(|node| claim_of(node)) != published.as_ref());
-        if let Ok(changed) = tokio::time::timeout(pause.unwrap_or(RETRY), another).await {
+        let key_changed =
+            tables.wait_for(|tables| tables.nodes.get(&node_key).and_then(|node| claim_of(node)) != published.as_ref());
+        if let Ok(changed) = tokio::time::timeout(delay.unwrap_or(RETRY), key_changed).await {
             changed?;
         }
     }
@@ -88,20 +88,22 @@ pub async fn rotate_keys(agent: &Agent) -> TaskResult {
 
 /// Runs one rotation step and returns the maximum delay until the next check.
 async fn run_step(link: &Link, network: &Network, node: &str, published: Option<&str>) -> anyhow::Result<Duration> {
-    let [current, next] = [CURRENT, NEXT].map(|name| link.dir().join(name));
+    let [current_path, next_path] = [CURRENT, NEXT].map(|name| link.dir().join(name));
     let claim = |file| NodeKeyPair::load(file).map(|pair| pair.claim(node));
-    let age = current.metadata().and_then(|file| file.modified()).ok().and_then(|modified| modified.elapsed().ok());
+    let age =
+        current_path.metadata().and_then(|file| file.modified()).ok().and_then(|modified| modified.elapsed().ok());
 
-    match step(published, claim(&current).as_deref(), claim(&next).as_deref(), age.unwrap_or_default()) {
+    match step(published, claim(&current_path).as_deref(), claim(&next_path).as_deref(), age.unwrap_or_default()) {
         RotationStep::Idle => return Ok(CHECK_INTERVAL),
         RotationStep::PublishNext => {
-            let pair = NodeKeyPair::load(&next).map_or_else(|| NodeKeyPair::generate(&next), Ok)?;
+            let pair = NodeKeyPair::load(&next_path).map_or_else(|| NodeKeyPair::generate(&next_path), Ok)?;
             let patch = skiff_json::json!({"metadata": {"annotations": {WIREGUARD_KEY: pair.claim(node)}}});
             request(link, "PATCH", &format!("/api/v1/nodes/{node}"), &patch).await.map_err(anyhow::Error::msg)?;
         }
         RotationStep::UseNext => {
-            network.set_key(&NodeKeyPair::load(&next).context("the next key is missing")?).await?;
-            std::fs::rename(&next, &current).with_context(|| format!("replacing {}", current.display()))?;
+            network.set_key(&NodeKeyPair::load(&next_path).context("the next key is missing")?).await?;
+            std::fs::rename(&next_path, &current_path)
+                .with_context(|| format!("replacing {}", current_path.display()))?;
             tracing::info!("rotated this node's WireGuard key");
         }
     }

@@ -56,7 +56,7 @@ pub type IsolationDecision = (Isolation, Option<String>);
 pub struct NamespaceEvaluator<'a> {
     policies: Vec<&'a NetworkPolicy>,
     /// Cached decisions, by selecting policies and named ports.
-    decided: BTreeMap<(Vec<usize>, Vec<NamedPort>), IsolationDecision>,
+    decisions: BTreeMap<(Vec<usize>, Vec<NamedPort>), IsolationDecision>,
     /// The chains that are charged, by direction and name, and their total size.
     chains: BTreeSet<(usize, String)>,
     used: Size,
@@ -64,26 +64,27 @@ pub struct NamespaceEvaluator<'a> {
 
 impl<'a> NamespaceEvaluator<'a> {
     pub fn new(policies: Vec<&'a NetworkPolicy>) -> NamespaceEvaluator<'a> {
-        NamespaceEvaluator { policies, decided: BTreeMap::new(), chains: BTreeSet::new(), used: Size::default() }
+        NamespaceEvaluator { policies, decisions: BTreeMap::new(), chains: BTreeSet::new(), used: Size::default() }
     }
 
     pub fn decide(&mut self, pod: &PodTraits) -> IsolationDecision {
-        let selecting: Vec<_> = (0..self.policies.len()).filter(|at| self.policies[*at].selects(&pod.labels)).collect();
-        let policies: Vec<_> = selecting.iter().map(|at| self.policies[*at]).collect();
+        let selecting: Vec<_> =
+            (0..self.policies.len()).filter(|index| self.policies[*index].selects(&pod.labels)).collect();
+        let policies: Vec<_> = selecting.iter().map(|index| self.policies[*index]).collect();
         let key = (selecting, pod.ports.clone());
-        if let Some(known) = self.decided.get(&key) {
-            return known.clone();
+        if let Some(cached) = self.decisions.get(&key) {
+            return cached.clone();
         }
 
         let excess = policies.iter().find_map(|policy| policy.excess());
-        let written: Size =
+        let unmerged_size: Size =
             policies.iter().map(|policy| policy.size).filter(|size| !size.exceeds(Size::POLICY_MAX)).sum();
-        let built = (!written.exceeds(UNMERGED_MAX)).then(|| isolation(pod, policies.iter().copied()));
-        let decision = match built.filter(|built| self.charge(built)) {
-            Some(built) => {
-                (built, excess.map(|reason| format!("a NetworkPolicy of this pod allows nothing: {reason}")))
+        let compiled = (!unmerged_size.exceeds(UNMERGED_MAX)).then(|| isolation(pod, policies.iter().copied()));
+        let decision = match compiled {
+            Some(compiled) if self.charge(&compiled) => {
+                (compiled, excess.map(|reason| format!("a NetworkPolicy of this pod allows nothing: {reason}")))
             }
-            None => {
+            _ => {
                 let ingress = policies.iter().any(|policy| policy.ingress.is_some()).then(Arc::default);
                 let egress = policies.iter().any(|policy| policy.egress.is_some()).then(Arc::default);
                 let reason = format!(
@@ -94,7 +95,7 @@ impl<'a> NamespaceEvaluator<'a> {
             }
         };
 
-        self.decided.insert(key, decision.clone());
+        self.decisions.insert(key, decision.clone());
         decision
     }
 
@@ -104,15 +105,16 @@ impl<'a> NamespaceEvaluator<'a> {
         let chains = chains.filter_map(|(direction, allowed)| {
             allowed.as_ref().map(|allowed| ((direction, allowed.name.clone()), allowed))
         });
-        let new: Vec<_> = chains.filter(|(key, _)| !self.chains.contains(key)).collect();
-        let sizes = new.iter().map(|(_, allowed)| Size { rules: allowed.lines.len(), elements: allowed.elements() });
+        let new_chains: Vec<_> = chains.filter(|(key, _)| !self.chains.contains(key)).collect();
+        let sizes =
+            new_chains.iter().map(|(_, allowed)| Size { rules: allowed.lines.len(), elements: allowed.elements() });
         let used: Size = sizes.chain([self.used]).sum();
         if used.exceeds(Size::NAMESPACE_MAX) {
             return false;
         }
 
         self.used = used;
-        self.chains.extend(new.into_iter().map(|(key, _)| key));
+        self.chains.extend(new_chains.into_iter().map(|(key, _)| key));
         true
     }
 }

@@ -18,13 +18,13 @@ pub fn read(dir: &Path) -> u64 {
 
 /// Overwrites the stored revision.
 pub fn save(dir: &Path, revision: u64) -> anyhow::Result<()> {
-    let file = file(dir);
+    let path = file(dir);
     // A fixed-length write in place is atomic too. Every new pod waits for this, and a rename would wait for the disk.
     let write = || {
-        let kept = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&file)?;
-        kept.write_all_at(format!("{revision:20}\n").as_bytes(), 0)
+        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        file.write_all_at(format!("{revision:20}\n").as_bytes(), 0)
     };
-    write().with_context(|| format!("writing the policy revision to {}", file.display()))
+    write().with_context(|| format!("writing the policy revision to {}", path.display()))
 }
 
 #[cfg(test)]

@@ -68,13 +68,13 @@ impl Reachability {
 /// Probes peers and marks the node Ready: immediately if it was Ready before, otherwise when the probes allow it.
 pub async fn run(agent: &Agent) -> TaskResult {
     let Agent { options, link, network, .. } = agent;
-    let is_off = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
-    let is_ready = is_off || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();
+    let is_disabled = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
+    let is_ready = is_disabled || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();
     if is_ready {
         mark_ready(link);
     }
 
-    if is_off { Ok(()) } else { probe_loop(agent, is_ready).await }
+    if is_disabled { Ok(()) } else { probe_loop(agent, is_ready).await }
 }
 
 fn mark_ready(link: &Link) {
@@ -86,17 +86,17 @@ fn mark_ready(link: &Link) {
 
 async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
     let Agent { link, network, .. } = agent;
-    let mut routed = agent.routed_peers.subscribe();
+    let mut routed_peers = agent.routed_peers.subscribe();
     let order = RandomState::new();
-    let mut turn = 0;
+    let mut round = 0;
     let mut reachability = Reachability::Alone;
-    let mut pause = PAUSE_MIN;
+    let mut interval = PAUSE_MIN;
 
     loop {
-        let peers = routed.wait_for(Option::is_some).await?.clone().unwrap_or_default();
-        let names = sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, turn);
-        let survey = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
-        let mut surveys: FuturesUnordered<_> = names.iter().map(survey).collect();
+        let peers = routed_peers.wait_for(Option::is_some).await?.clone().unwrap_or_default();
+        let names = sample(peers.iter().map(|peer| peer.name.as_str()).collect(), &order, round);
+        let spawn_probe = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
+        let mut probes: FuturesUnordered<_> = names.iter().map(spawn_probe).collect();
 
         // Skip the wait if no probe result could block readiness.
         if !is_ready && witnesses(link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
@@ -105,10 +105,10 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
         }
 
         let mut faults = Vec::new();
-        while let Some(Ok(Some(fault))) = surveys.next().await {
+        while let Some(Ok(Some(fault))) = probes.next().await {
             faults.push(fault);
         }
-        let now = match faults.len() {
+        let current = match faults.len() {
             _ if names.is_empty() => Reachability::Alone,
             failed if failed < names.len() => Reachability::Reachable,
             _ => match witnesses(link, &names).await {
@@ -120,24 +120,24 @@ async fn probe_loop(agent: &Agent, mut is_ready: bool) -> TaskResult {
             },
         };
 
-        if !is_ready && !matches!(now, Reachability::Suspect | Reachability::CutOff) {
+        if !is_ready && !matches!(current, Reachability::Suspect | Reachability::CutOff) {
             is_ready = true;
             mark_ready(link);
         }
-        pause = if now == reachability { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
-        if now != reachability {
-            tracing::debug!(?now, ?faults, "the reachability of other nodes has changed");
-            report_condition(link, now.condition(faults.first().map_or("", String::as_str)));
+        interval = if current == reachability { PAUSE_MAX.min(2 * interval) } else { PAUSE_MIN };
+        if current != reachability {
+            tracing::debug!(now = ?current, ?faults, "the reachability of other nodes has changed");
+            report_condition(link, current.condition(faults.first().map_or("", String::as_str)));
         }
-        reachability = now;
-        turn += 1;
+        reachability = current;
+        round += 1;
 
-        surveys.count().await;
+        probes.count().await;
         tokio::time::sleep(PAUSE_MIN).await;
         // In a small cluster, probe a new node immediately. In a large one, nodes join too often for that.
         tokio::select! {
-            () = tokio::time::sleep(pause - PAUSE_MIN) => {}
-            Ok(()) = routed.changed(), if peers.len() < PEER_SAMPLE => {}
+            () = tokio::time::sleep(interval - PAUSE_MIN) => {}
+            Ok(()) = routed_peers.changed(), if peers.len() < PEER_SAMPLE => {}
         }
     }
 }
@@ -152,18 +152,18 @@ fn report_condition(link: &Link, condition: Condition) {
 
 /// Selects the peers for this round. Each node uses a random order, so no peer is probed by all at once or can choose
 /// its position.
-pub fn sample(mut names: Vec<&str>, order: &RandomState, turn: usize) -> Vec<String> {
+pub fn sample(mut names: Vec<&str>, order: &RandomState, round: usize) -> Vec<String> {
     names.sort_by_cached_key(|name| order.hash_one(name));
-    (0..PEER_SAMPLE.min(names.len())).map(|nth| names[(turn * PEER_SAMPLE + nth) % names.len()].to_owned()).collect()
+    (0..PEER_SAMPLE.min(names.len())).map(|nth| names[(round * PEER_SAMPLE + nth) % names.len()].to_owned()).collect()
 }
 
 async fn fault(network: Network, node: String) -> Option<String> {
-    let found = match network.probe_node(node.clone()).await {
+    let cause = match network.probe_node(node.clone()).await {
         Ok(paths) if paths.is_empty() => "the node is gone, or its pods use another IP family".into(),
         Ok(paths) => paths.into_iter().find_map(|path| path.fault)?,
         Err(error) => format!("{error:#}"),
     };
-    Some(format!("to {node}: {found}"))
+    Some(format!("to {node}: {cause}"))
 }
 
 /// Returns how many of these peers should have responded, according to the first server to reply, or `None` if none

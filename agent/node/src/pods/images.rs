@@ -29,12 +29,12 @@ const CLUSTER_IMAGE_PREFIX: &str = "skiff.local/";
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of images in the Node status, and the refresh interval (both as in the kubelet).
-const LISTED_MAX: usize = 50;
-const LISTED_EVERY: Duration = Duration::from_secs(10);
+const MAX_REPORTED_IMAGES: usize = 50;
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Periodically reports the largest images in the Node status.
 pub async fn report(agent: &'static Agent) -> TaskResult {
-    let listed = |image: ImageRecord| {
+    let to_status_entry = |image: ImageRecord| {
         let names = [image.repo_digests, image.names].concat();
         json!({"names": names, "sizeBytes": image.size_bytes})
     };
@@ -42,9 +42,11 @@ pub async fn report(agent: &'static Agent) -> TaskResult {
     loop {
         let mut images = tokio::task::spawn_blocking(|| agent.runtime.images().list()).await?;
         images.sort_by_key(|image| Reverse(image.size_bytes));
-        agent.link.change_state(|state| state.images = Some(images.into_iter().take(LISTED_MAX).map(listed).collect()));
+        agent.link.change_state(|state| {
+            state.images = Some(images.into_iter().take(MAX_REPORTED_IMAGES).map(to_status_entry).collect())
+        });
 
-        tokio::time::sleep(LISTED_EVERY).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }
 
@@ -72,9 +74,9 @@ impl ImageSource for ClusterImages {
         let namespace = namespace.to_owned();
 
         // A registry decides how long a pull lasts, so each request is checked against the current state.
-        Some(Arc::new(move |to| {
+        Some(Arc::new(move |destination| {
             let destinations = Destinations::new(&tables.borrow(), &node);
-            destinations.check(&namespace, to, Purpose::ImagePull)
+            destinations.check(&namespace, destination, Purpose::ImagePull)
         }))
     }
 
@@ -91,28 +93,28 @@ impl ImageSource for ClusterImages {
         let transfers = self.transfers.clone();
 
         Box::pin(async move {
-            let here = || store.resolve(&image).map(|found| found.id.to_string());
-            let wants_cluster = match (policy, here()) {
+            let resolve_local_id = || store.resolve(&image).map(|local| local.id.to_string());
+            let should_ask_cluster = match (policy, resolve_local_id()) {
                 (PullPolicy::Never, _) => false,
                 (PullPolicy::IfNotPresent, Some(id)) => is_replaced(&link, &image, &id).await,
                 _ => true,
             };
-            if !wants_cluster {
+            if !should_ask_cluster {
                 return registry.ensure(image, policy, pull_configs, progress).await;
             }
 
             let transfer = transfers.lock(&image).await;
-            let here = here();
-            let is_usable = here.is_some() && policy == PullPolicy::IfNotPresent;
-            let is_missing = here.is_none();
-            let stored = from_cluster(&store, &link, &image, here, &progress).await;
+            let local_id = resolve_local_id();
+            let is_usable = local_id.is_some() && policy == PullPolicy::IfNotPresent;
+            let is_missing = local_id.is_none();
+            let fetch = from_cluster(&store, &link, &image, local_id, &progress).await;
             drop(transfer);
 
-            match stored {
+            match fetch {
                 // An image imported into the cluster needs no registry, regardless of the pull policy.
                 ClusterFetch::UpToDate | ClusterFetch::Fetched => {
-                    let found = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
-                    Ok(EnsuredImage { present: matches!(stored, ClusterFetch::UpToDate), ..found })
+                    let ensured = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
+                    Ok(EnsuredImage { present: matches!(fetch, ClusterFetch::UpToDate), ..ensured })
                 }
                 ClusterFetch::NotFound if is_missing && image.starts_with(CLUSTER_IMAGE_PREFIX) => {
                     let reason = "the cluster has no such image; `skiff image ls` lists the available images".into();
@@ -138,7 +140,7 @@ async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
         .map(|channel| lookup(channel, image));
     let mut lookups: FuturesUnordered<_> = lookups.collect();
 
-    let first = async {
+    let first_response = async {
         while let Some(response) = lookups.next().await {
             if let Ok(stored) = response {
                 return stored.is_some_and(|stored| stored.digest != id);
@@ -146,7 +148,7 @@ async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
         }
         false
     };
-    tokio::time::timeout(REFRESH_WAIT_MAX, first).await.unwrap_or(false)
+    tokio::time::timeout(REFRESH_WAIT_MAX, first_response).await.unwrap_or(false)
 }
 
 /// Looks up an image on one server, for this architecture.
@@ -170,21 +172,21 @@ enum ClusterFetch {
     NotFound,
 }
 
-/// Fetches the image from the first server that has it. `here` is the ID of the local image of that name, which a later
-/// import may have replaced.
+/// Fetches the image from the first server that has it. `local_id` is the ID of the local image of that name, which a
+/// later import may have replaced.
 async fn from_cluster(
     store: &ImageStore,
     link: &Link,
     image: &str,
-    here: Option<String>,
+    local_id: Option<String>,
     progress: &watch::Sender<PullProgress>,
 ) -> ClusterFetch {
-    let report = |now| progress.send_modify(|current| *current = now);
+    let report = |latest| progress.send_modify(|current| *current = latest);
     let mut outcome = ClusterFetch::NotFound;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
         let Ok(Some(stored)) = lookup(channel.clone(), image).await else { continue };
-        if here.as_ref() == Some(&stored.digest) {
+        if local_id.as_ref() == Some(&stored.digest) {
             return ClusterFetch::UpToDate;
         }
 

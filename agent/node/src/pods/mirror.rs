@@ -19,17 +19,17 @@ pub fn static_uid(namespace: &str, name: &str, content: &str) -> String {
 /// The annotation alone is not enough, because it may have been copied into a template.
 pub fn is_mirror(pod: &Pod) -> bool {
     pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Node")
-        && pod.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(MIRROR))
+        && pod.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MIRROR))
 }
 
 /// Returns the node-local UID of an API pod. Only a mirror pod has another than its own.
 pub fn local_uid(pod: &Pod) -> &str {
     let meta = &pod.metadata;
-    let named = || {
+    let annotated_uid = || {
         let uid = meta.annotations.as_ref()?.get(MIRROR)?;
         uid.starts_with(&hash(&format!("{}/{}", meta.namespace.as_ref()?, meta.name.as_ref()?))).then_some(uid)
     };
-    named().filter(|_| is_mirror(pod)).or(meta.uid.as_ref()).map_or("", String::as_str)
+    annotated_uid().filter(|_| is_mirror(pod)).or(meta.uid.as_ref()).map_or("", String::as_str)
 }
 
 /// Maps a node-local UID to the API UID, using the desired state.

@@ -73,14 +73,14 @@ pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
     })?;
 
     writeln!(agent, "{} {}", args.grace_period, args.grace_period_critical_pods)?;
-    let mut left = String::new();
-    agent.read_to_string(&mut left).context("waiting for the agent")?;
+    let mut remaining_pods = String::new();
+    agent.read_to_string(&mut remaining_pods).context("waiting for the agent")?;
 
-    ensure!(!left.is_empty(), "the agent exited before its pods terminated; retry when it is running");
+    ensure!(!remaining_pods.is_empty(), "the agent exited before its pods terminated; retry when it is running");
     ensure!(
-        left == "0",
+        remaining_pods == "0",
         "{} did not terminate in time, and will stop with the host",
-        skiff_types::plural::count(&left, "pod")
+        skiff_types::plural::count(&remaining_pods, "pod")
     );
     Ok(())
 }
@@ -122,9 +122,10 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
     let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
     link.change_state(|state| state.is_shutting_down = true);
-    let left = pods.shut_down(periods).await;
+    let remaining_pods = pods.shut_down(periods).await;
+
     let mut tables = link.tables();
-    let recorded = tables.wait_for(|tables| {
+    let all_terminated = tables.wait_for(|tables| {
         tables
             .desired
             .pods
@@ -132,6 +133,6 @@ async fn handle_request(mut client: UnixStream, pods: &PodManager, agent: &Agent
             .filter_map(|pod| pod.status.as_ref()?.phase.as_deref())
             .all(|phase| phase != "Running")
     });
-    let _ = tokio::time::timeout(STATUS_SYNC_TIMEOUT, recorded).await;
-    Ok(client.write_all(left.to_string().as_bytes()).await?)
+    let _ = tokio::time::timeout(STATUS_SYNC_TIMEOUT, all_terminated).await;
+    Ok(client.write_all(remaining_pods.to_string().as_bytes()).await?)
 }

@@ -41,7 +41,7 @@ type ActiveStreams = HashMap<String, CancellationToken>;
 /// Serves each call in a separate task until it completes or the server cancels it.
 pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> TaskResult {
     let mut calls = agent.link.calls().await;
-    let mut served = ActiveStreams::new();
+    let mut active_streams = ActiveStreams::new();
     let mut tasks = JoinSet::new();
 
     loop {
@@ -50,9 +50,9 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
                 Some(call) => call,
                 None => return Ok(()),
             },
-            Some(ended) = tasks.join_next() => {
-                if let Ok(Some(id)) = ended {
-                    served.remove(&id);
+            Some(joined) = tasks.join_next() => {
+                if let Ok(Some(id)) = joined {
+                    active_streams.remove(&id);
                 }
                 continue;
             }
@@ -60,7 +60,7 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
 
         if call.over {
             // Dropping the stream closes the program's stdin, or kills it if it has a terminal.
-            if let Some(token) = served.remove(&call.id) {
+            if let Some(token) = active_streams.remove(&call.id) {
                 token.cancel();
             }
             continue;
@@ -69,7 +69,7 @@ pub async fn serve(agent: &Agent, kubelet: Kubelet, admin: axum::Router) -> Task
         let kubelet = kubelet.clone();
         let token = CancellationToken::new();
         let id = call.id.clone();
-        served.insert(id.clone(), token.clone());
+        active_streams.insert(id.clone(), token.clone());
 
         let span = call_span(&call);
         let serving = serve_call(channel, call, kubelet, agent.mounts.clone(), admin.clone());
@@ -108,39 +108,39 @@ async fn serve_call(
     admin: axum::Router,
 ) -> anyhow::Result<()> {
     let pods = kubelet.pods().clone();
-    let (send, outgoing) = mpsc::channel(32);
-    send.send(pb::Frame { id: call.id, ..Default::default() }).await?;
+    let (sender, outgoing) = mpsc::channel(32);
+    sender.send(pb::Frame { id: call.id, ..Default::default() }).await?;
     let mut incoming = grpc::client(channel).attach(ReceiverStream::new(outgoing)).await?.into_inner();
 
     let result = match call.kind {
-        Some(pb::call::Kind::Logs(request)) => logs(&pods, request, &send, &mut incoming).await,
-        Some(pb::call::Kind::Exec(request)) => exec(&pods, &request, &send, &mut incoming).await,
+        Some(pb::call::Kind::Logs(request)) => logs(&pods, request, &sender, &mut incoming).await,
+        Some(pb::call::Kind::Exec(request)) => exec(&pods, &request, &sender, &mut incoming).await,
         Some(pb::call::Kind::Attach(request)) => match pods.attach(&exec_request(&request, None)).await {
-            Ok(stream) => run(stream, None, request.tty, &send, &mut incoming).await,
+            Ok(stream) => run(stream, None, request.tty, &sender, &mut incoming).await,
             Err(error) => Err(error),
         },
-        Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
+        Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &sender, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
-            relay(connect(kubelet.routes()), CHUNK_BYTES, &send, &mut incoming).await;
+            relay(connect(kubelet.routes()), CHUNK_BYTES, &sender, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Admin(_)) => {
-            relay(connect(admin), ADMIN_CHUNK_BYTES, &send, &mut incoming).await;
+            relay(connect(admin), ADMIN_CHUNK_BYTES, &sender, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {
-            relay(mounts.connect(&name).await?, CHUNK_BYTES, &send, &mut incoming).await;
+            relay(mounts.connect(&name).await?, CHUNK_BYTES, &sender, &mut incoming).await;
             Ok(())
         }
         None => Err(StreamError::Unsupported),
     };
     if let Err(error) = result {
-        let _ = send.send(frame(STATUS, failure_status(&error.to_string()).to_string())).await;
+        let _ = sender.send(frame(STATUS, failure_status(&error.to_string()).to_string())).await;
     }
 
     // Close the sending half and wait for the server to close the other once its client has read everything. Dropping
     // the stream earlier would discard data in flight.
-    drop(send);
+    drop(sender);
     while let Ok(Some(_)) = incoming.message().await {}
     Ok(())
 }
@@ -152,7 +152,7 @@ fn frame(channel: u32, data: impl Into<Bytes>) -> pb::Frame {
 async fn logs(
     pods: &PodDirectory,
     request: pb::Logs,
-    send: &mpsc::Sender<pb::Frame>,
+    sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
     let since: Option<jiff::Timestamp> = request.since_time.parse().ok();
@@ -174,7 +174,7 @@ async fn logs(
         tokio::select! {
             line = lines.recv() => match line {
                 Some(Ok(bytes)) => {
-                    if send.send(frame(STDOUT, bytes)).await.is_err() {
+                    if sender.send(frame(STDOUT, bytes)).await.is_err() {
                         return Ok(());
                     }
                 }
@@ -203,7 +203,7 @@ fn exec_request(request: &pb::Exec, window: Option<(u16, u16)>) -> ExecRequest {
 async fn exec(
     pods: &PodDirectory,
     request: &pb::Exec,
-    send: &mpsc::Sender<pb::Frame>,
+    sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
     let mut first = None;
@@ -217,7 +217,7 @@ async fn exec(
 
     let window = first.as_ref().filter(|frame| frame.channel == RESIZE).and_then(|frame| size(&frame.data));
     let stream = pods.exec(&exec_request(request, window)).await?;
-    run(stream, first, request.tty, send, incoming).await
+    run(stream, first, request.tty, sender, incoming).await
 }
 
 /// Connects a program to the stream until it has exited and its output is drained, or the client disconnects. `first`
@@ -226,26 +226,26 @@ async fn run(
     stream: ExecStream,
     first: Option<pb::Frame>,
     tty: bool,
-    send: &mpsc::Sender<pb::Frame>,
+    sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
-    let ExecStream { stdin, mut output, resize, exit, cancel_guard: _interest } = stream;
+    let ExecStream { stdin, mut output, resize, exit, cancel_guard: _cancel_guard } = stream;
 
     // The directions are independent, so output flows even if the program does not read its input.
-    let down = async {
-        while let Some(out) = output.recv().await {
-            let out = match out {
+    let copy_output = async {
+        while let Some(chunk) = output.recv().await {
+            let output_frame = match chunk {
                 Output::Stdout(bytes) => frame(STDOUT, bytes),
                 Output::Stderr(bytes) => frame(if tty { STDOUT } else { STDERR }, bytes),
             };
-            if send.send(out).await.is_err() {
+            if sender.send(output_frame).await.is_err() {
                 return None;
             }
         }
         exit.await.ok()
     };
 
-    let up = async {
+    let copy_input = async {
         let mut stdin = stdin;
         let mut first = first;
         loop {
@@ -260,8 +260,8 @@ async fn run(
 
             match input.channel {
                 STDIN => {
-                    if let Some(to) = &stdin
-                        && to.send(input.data).await.is_err()
+                    if let Some(stdin_sender) = &stdin
+                        && stdin_sender.send(input.data).await.is_err()
                     {
                         stdin = None;
                     }
@@ -279,9 +279,11 @@ async fn run(
         }
     };
 
-    let Some(exit) = (tokio::select! { ended = down => ended, gone = up => gone }) else { return Ok(()) };
+    let Some(exit) = (tokio::select! { exit = copy_output => exit, disconnected = copy_input => disconnected }) else {
+        return Ok(());
+    };
     let code = exit?;
-    let _ = send.send(frame(STATUS, exit_status(code).to_string())).await;
+    let _ = sender.send(frame(STATUS, exit_status(code).to_string())).await;
     Ok(())
 }
 
@@ -311,11 +313,11 @@ fn size(data: &[u8]) -> Option<(u16, u16)> {
 async fn forward(
     pods: &PodDirectory,
     request: pb::PortForward,
-    send: &mpsc::Sender<pb::Frame>,
+    sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
     let port = u16::try_from(request.port).map_err(|_| StreamError::InvalidPort(request.port))?;
-    relay(pods.port_forward(&request.namespace, &request.pod, port).await?, CHUNK_BYTES, send, incoming).await;
+    relay(pods.port_forward(&request.namespace, &request.pod, port).await?, CHUNK_BYTES, sender, incoming).await;
     Ok(())
 }
 
@@ -323,21 +325,21 @@ async fn forward(
 async fn relay<C>(
     connection: C,
     chunk_bytes: usize,
-    send: &mpsc::Sender<pb::Frame>,
+    sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) where
     C: AsyncRead + AsyncWrite,
 {
-    let (mut read, mut write) = tokio::io::split(connection);
+    let (mut reader, mut writer) = tokio::io::split(connection);
 
-    let down = async {
+    let copy_output = async {
         let mut buffer = vec![0; chunk_bytes];
         loop {
-            match read.read(&mut buffer).await {
+            match reader.read(&mut buffer).await {
                 // Treat a reset as EOF. Reporting an error would make kubectl abort its other connections too.
                 Ok(0) | Err(_) => return,
                 Ok(count) => {
-                    if send.send(frame(STDIN, Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
+                    if sender.send(frame(STDIN, Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
                         return;
                     }
                 }
@@ -345,18 +347,18 @@ async fn relay<C>(
         }
     };
 
-    let up = async {
+    let copy_input = async {
         while let Ok(Some(input)) = incoming.message().await {
             if input.channel == CLOSE {
-                let _ = write.shutdown().await;
-            } else if write.write_all(&input.data).await.is_err() {
+                let _ = writer.shutdown().await;
+            } else if writer.write_all(&input.data).await.is_err() {
                 // The peer has stopped reading, but its output must still be forwarded.
                 return std::future::pending().await;
             }
         }
     };
 
-    tokio::select! { () = down => {}, () = up => {} }
+    tokio::select! { () = copy_output => {}, () = copy_input => {} }
 }
 
 #[cfg(test)]

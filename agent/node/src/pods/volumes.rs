@@ -51,12 +51,12 @@ impl Cluster for NodeApi {
             // The session's server comes first. A channel to any other may lead to a machine that is off.
             let servers = self.link.servers();
             let cached = self.cached.lock().await.clone().filter(|(server, _)| Some(server) == servers.first());
-            let fresh = servers
+            let new_channels = servers
                 .into_iter()
                 .filter_map(|server| self.link.channel(&server).ok().map(|channel| (server, channel)));
 
             let mut reason = "no server is available".to_owned();
-            for (server, channel) in cached.into_iter().chain(fresh) {
+            for (server, channel) in cached.into_iter().chain(new_channels) {
                 let response = tokio::time::timeout(REQUEST_TIMEOUT, send(channel.clone(), method, &path, &body)).await;
                 match response.context("waiting for a server").flatten() {
                     Ok(response) => {
@@ -84,9 +84,9 @@ impl Cluster for NodeApi {
 }
 
 async fn send(channel: Channel, method: &str, path: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
-    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let body = tonic::body::Body::new(if body.is_null() { String::new() } else { body.to_string() });
-    let request = http::Request::builder().method(method).uri(path).header("content-type", media);
+    let request = http::Request::builder().method(method).uri(path).header("content-type", content_type);
     let response = channel.oneshot(request.header("user-agent", "skiff-agent/1").body(body)?).await?;
     let code = response.status().as_u16();
     let document: Value = skiff_json::from_slice(&response.into_body().collect().await?.to_bytes())?;

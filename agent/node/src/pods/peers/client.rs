@@ -38,7 +38,7 @@ pub struct LayerClient {
     tls: TlsConnector,
     key_hash: String,
     /// The end of each skipped node's backoff.
-    skipped: Mutex<HashMap<String, Instant>>,
+    backoffs: Mutex<HashMap<String, Instant>>,
 }
 
 impl LayerClient {
@@ -50,20 +50,20 @@ impl LayerClient {
         let (_, request) = skiff_identity::request(Some(&node_cert.pair().key))?;
         let tls = Arc::new(tls).into();
         let key_hash = skiff_identity::request_key_hash(&request)?;
-        Ok(LayerClient { link: link.clone(), node: node.to_owned(), port, tls, key_hash, skipped: Mutex::default() })
+        Ok(LayerClient { link: link.clone(), node: node.to_owned(), port, tls, key_hash, backoffs: Mutex::default() })
     }
 
-    fn skipped(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.skipped.lock()
+    fn backoffs(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        self.backoffs.lock()
     }
 
     fn pick_peers(&self) -> Vec<(String, IpAddr)> {
         let tables = self.link.tables().borrow().clone();
-        let mut skipped = self.skipped();
-        skipped.retain(|_, until| *until > Instant::now());
+        let mut backoffs = self.backoffs();
+        backoffs.retain(|_, until| *until > Instant::now());
 
         let mut peers: Vec<_> = tables.nodes.values().filter_map(|node| name_and_address(node)).collect();
-        peers.retain(|(name, _)| *name != self.node && !skipped.contains_key(name));
+        peers.retain(|(name, _)| *name != self.node && !backoffs.contains_key(name));
         peers.sort_by_cached_key(|_| rand::random::<u32>());
         peers.truncate(PEERS_QUERIED_MAX);
         peers
@@ -97,7 +97,7 @@ impl LayerClient {
                 }
                 Err(error) if error.is::<Elapsed>() => {
                     tracing::info!(peer, port = self.port, "layer request to a node timed out");
-                    self.skipped().entry(peer).or_insert(Instant::now() + TIMEOUT_BACKOFF);
+                    self.backoffs().entry(peer).or_insert(Instant::now() + TIMEOUT_BACKOFF);
                 }
                 Err(error) => tracing::debug!(peer, "node did not offer the layer: {error}"),
             }
@@ -117,11 +117,11 @@ impl Peers for LayerClient {
             "a node did not deliver the layer that it offered, and is skipped for {} s: {reason}",
             FAILURE_BACKOFF.as_secs()
         );
-        self.skipped().insert(peer.to_owned(), Instant::now() + FAILURE_BACKOFF);
+        self.backoffs().insert(peer.to_owned(), Instant::now() + FAILURE_BACKOFF);
     }
 }
 
 fn name_and_address(node: &Node) -> Option<(String, IpAddr)> {
-    let inside = node.status.as_ref()?.addresses.as_ref()?.iter().find(|address| address.type_ == "InternalIP")?;
-    Some((node.metadata.name.clone()?, inside.address.parse().ok()?))
+    let internal_ip = node.status.as_ref()?.addresses.as_ref()?.iter().find(|address| address.type_ == "InternalIP")?;
+    Some((node.metadata.name.clone()?, internal_ip.address.parse().ok()?))
 }

@@ -39,7 +39,7 @@ struct LayerServer {
 /// Serves layer requests until the agent exits.
 pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, link: Link) -> TaskResult {
     let server = Arc::new(LayerServer { tls, store, link, sends: Semaphore::new(SENDS_MAX) });
-    let mut open: Vec<(std::net::IpAddr, tokio::task::JoinHandle<()>)> = Vec::new();
+    let mut connections: Vec<(std::net::IpAddr, tokio::task::JoinHandle<()>)> = Vec::new();
     loop {
         let report = |error: &std::io::Error| tasks::report_item_error(&format!("accepting a connection: {error}"));
         let Ok((tcp, from)) = listener.accept().await.inspect_err(report) else {
@@ -47,11 +47,10 @@ pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, l
             continue;
         };
 
-        open.retain(|(_, task)| !task.is_finished());
-        if server.link.is_in_drill()
-            || open.len() >= CONNECTIONS_MAX
-            || open.iter().filter(|(source, _)| *source == from.ip()).count() >= CONNECTIONS_PER_IP_MAX
-        {
+        connections.retain(|(_, task)| !task.is_finished());
+        let from_same_ip = connections.iter().filter(|(source, _)| *source == from.ip()).count();
+        let is_over_limit = connections.len() >= CONNECTIONS_MAX || from_same_ip >= CONNECTIONS_PER_IP_MAX;
+        if server.link.is_in_drill() || is_over_limit {
             continue;
         }
 
@@ -61,7 +60,7 @@ pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, l
                 tracing::debug!(%from, "layer request failed: {error:#}");
             }
         });
-        open.push((from.ip(), task));
+        connections.push((from.ip(), task));
     }
 }
 
@@ -69,18 +68,18 @@ impl LayerServer {
     async fn handle(&self, tcp: TcpStream) -> anyhow::Result<()> {
         let handshake = async {
             let (mut stream, layer) = self.read_request(tcp).await?;
-            let turn = self.sends.try_acquire()?;
+            let permit = self.sends.try_acquire()?;
             stream.write_u8(YES).await?;
             stream.flush().await?;
             stream.read_u8().await?;
-            anyhow::Ok((stream, layer, turn))
+            anyhow::Ok((stream, layer, permit))
         };
-        let (stream, layer, _turn) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        let (stream, layer, _permit) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
 
         let store = self.store.clone();
-        let mut to = BlockingWriter(stream);
+        let mut writer = BlockingWriter(stream);
         let BlockingWriter(mut stream) =
-            spawn_blocking(move || store.send_layer(&layer, &mut to).map(|()| to)).await??;
+            spawn_blocking(move || store.send_layer(&layer, &mut writer).map(|()| writer)).await??;
         Ok(timeout(WRITE_TIMEOUT, stream.shutdown()).await??)
     }
 
@@ -89,16 +88,17 @@ impl LayerServer {
         tcp.set_nodelay(true)?;
         let mut stream = self.tls.accept(tcp).await?;
 
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let key =
-            shown.and_then(|der| skiff_identity::certificate_key_hash(der)).context("the peer sent no certificate")?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let key = certificate
+            .and_then(|der| skiff_identity::certificate_key_hash(der))
+            .context("the peer sent no certificate")?;
         let tables = self.link.tables().borrow().clone();
         ensure!(tables.nodes.values().any(|node| key_of(node) == Some(&key)), "the peer's key belongs to no node");
 
-        let mut requested = [0; 32];
+        let mut received_ticket = [0; 32];
         let store = self.store.clone();
-        stream.read_exact(&mut requested).await?;
-        let find = move || store.shared_layers().into_iter().find(|layer| ticket(layer, &key) == requested);
+        stream.read_exact(&mut received_ticket).await?;
+        let find = move || store.shared_layers().into_iter().find(|layer| ticket(layer, &key) == received_ticket);
         Ok((stream, spawn_blocking(find).await?.context("the layer is not on this node")?))
     }
 }
@@ -111,9 +111,9 @@ fn key_of(node: &Node) -> Option<&String> {
 struct BlockingWriter(TlsStream<TcpStream>);
 
 impl Write for BlockingWriter {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        Handle::current().block_on(async { timeout(WRITE_TIMEOUT, self.0.write_all(piece)).await })??;
-        Ok(piece.len())
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        Handle::current().block_on(async { timeout(WRITE_TIMEOUT, self.0.write_all(chunk)).await })??;
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -48,13 +48,13 @@ impl ManifestFiles {
         }
 
         for (path, file) in &self.0 {
-            let mut complain =
+            let mut add_problem =
                 |reason: &str| problems.push(format!("{} is not a valid static pod: {reason}", path.display()));
             if let Some(reason) = &file.error {
-                complain(reason);
+                add_problem(reason);
             }
             match &file.pod {
-                Some((key, _)) if pods.get(key).is_some() => complain("an earlier file defines a pod of that name"),
+                Some((key, _)) if pods.get(key).is_some() => add_problem("an earlier file defines a pod of that name"),
                 Some((key, pod)) => pods.insert(key.clone(), pod.clone()),
                 None => {}
             }
@@ -69,8 +69,8 @@ fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         entries => entries?.collect::<Result<_, _>>()?,
     };
-    let shown = entries.iter().filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-    Ok(shown.map(|entry| entry.path()).filter(|path| path.is_file()).collect())
+    let visible = entries.iter().filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+    Ok(visible.map(|entry| entry.path()).filter(|path| path.is_file()).collect())
 }
 
 impl ManifestFile {
@@ -97,28 +97,28 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     ensure!((text.len() as u64) < BYTES_MAX, "it is too large");
 
     // The parser's later lines quote the file, which must not leak into events.
-    let written: Value = skiff_objects::yaml::from_str(str::from_utf8(text)?)
+    let manifest: Value = skiff_objects::yaml::from_str(str::from_utf8(text)?)
         .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
     ensure!(
-        meta::api_version(&written) == "v1" && meta::kind(&written) == "Pod" && written["spec"].is_object(),
+        meta::api_version(&manifest) == "v1" && meta::kind(&manifest) == "Pod" && manifest["spec"].is_object(),
         "it must contain one v1 Pod with a spec"
     );
 
     let kind = kinds::by_resource("", "v1", "pods").context("the Pod kind is not registered")?;
     let schema = kind.schema().context("pods have no schema")?;
-    if let Some(error) = schema.type_error(&written) {
+    if let Some(error) = schema.type_error(&manifest) {
         bail!("{error}");
     }
-    if let Some(unknown) = schema.unknown_fields(&written).first() {
+    if let Some(unknown) = schema.unknown_fields(&manifest).first() {
         bail!("{unknown}");
     }
 
-    let namespace = Some(meta::namespace(&written)).filter(|name| !name.is_empty()).unwrap_or("default");
-    let name = format!("{}-{node}", meta::name(&written));
-    let uid = static_uid(namespace, &name, &written.to_string());
-    let declared = &written["metadata"];
+    let namespace = Some(meta::namespace(&manifest)).filter(|name| !name.is_empty()).unwrap_or("default");
+    let name = format!("{}-{node}", meta::name(&manifest));
+    let uid = static_uid(namespace, &name, &manifest.to_string());
+    let declared = &manifest["metadata"];
     let metadata = json!({"namespace": namespace, "name": name, "uid": uid, "labels": declared["labels"], "annotations": declared["annotations"]});
-    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": written["spec"]});
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": manifest["spec"]});
 
     schema.normalize(&mut pod);
     meta::set_annotation(&mut pod, "kubernetes.io/config.source", "file");

@@ -53,9 +53,11 @@ struct State {
 impl State {
     /// Returns API pods that mirror no current manifest, or that occupy a static pod's name.
     fn stale(&self) -> impl Iterator<Item = (&Key, &Arc<Pod>)> {
-        self.received.pods.keys().zip(self.received.pods.values()).filter(|(key, there)| match self.pods.get(key) {
-            Some(here) => local_uid(there) != local_uid(here) || there.metadata.deletion_timestamp.is_some(),
-            None => is_mirror(there),
+        self.received.pods.keys().zip(self.received.pods.values()).filter(|(key, api_pod)| match self.pods.get(key) {
+            Some(static_pod) => {
+                local_uid(api_pod) != local_uid(static_pod) || api_pod.metadata.deletion_timestamp.is_some()
+            }
+            None => is_mirror(api_pod),
         })
     }
 
@@ -130,9 +132,9 @@ impl StaticPods {
     fn scan(&self) {
         let dirs: Vec<_> = self.storage.paths.manifest_dirs().into_iter().chain(self.dir.clone()).collect();
         let mut state = self.state();
-        let looked =
+        let scanned =
             skiff_daemon::supervise::catch_panic("static pods", &self.node, || state.files.scan(&dirs, &self.node));
-        let Ok((pods, problems)) = looked else { return };
+        let Ok((pods, problems)) = scanned else { return };
 
         self.report_problems(&mut state.problems, problems);
         if state.pods != pods {
@@ -143,18 +145,18 @@ impl StaticPods {
     }
 
     fn publish(&self, state: &mut State) {
-        let mut level = state.received.clone();
+        let mut desired = state.received.clone();
         for (key, _) in state.stale() {
-            level.pods.remove(key);
+            desired.pods.remove(key);
         }
         for (key, pod) in state.pods.keys().zip(state.pods.values()) {
-            level.pods.insert(key.clone(), pod.clone());
+            desired.pods.insert(key.clone(), pod.clone());
         }
 
-        self.level.send_if_modified(|before| {
-            let concerns = level.affects_pods(before);
-            *before = Arc::new(level);
-            concerns
+        self.level.send_if_modified(|current| {
+            let affects_pods = desired.affects_pods(current);
+            *current = Arc::new(desired);
+            affects_pods
         });
 
         self.report_statuses(state);
@@ -166,9 +168,10 @@ impl StaticPods {
     fn report_statuses(&self, state: &mut State) {
         for ((namespace, name), pod) in state.pods.keys().cloned().zip(state.pods.values()) {
             if let Some(uid) = api_uid(&state.received, &namespace, &name, local_uid(pod))
-                && let Some((status, received)) = state.statuses.get_mut(local_uid(pod))
-                && received.replace(uid.clone()).as_ref() != Some(&uid)
+                && let Some((status, reported_uid)) = state.statuses.get_mut(local_uid(pod))
+                && reported_uid.as_ref() != Some(&uid)
             {
+                *reported_uid = Some(uid.clone());
                 self.link.report(Report::PodStatus { namespace, name, uid, status: status.clone() });
             }
         }
