@@ -138,7 +138,7 @@ impl Context {
     }
 
     /// The volume locations of a pod. `pod_dir` is its directory for ephemeral volumes.
-    pub fn places<'a>(&'a self, pod_dir: &'a Path, now: &'a DesiredState) -> VolumeRoots<'a> {
+    pub fn places<'a>(&'a self, pod_dir: &'a Path, desired: &'a DesiredState) -> VolumeRoots<'a> {
         let kubelet = &self.deps.mounts.dir;
         VolumeRoots {
             own: pod_dir,
@@ -146,7 +146,7 @@ impl Context {
             var_log: &self.config.var_log,
             persistent: &self.config.volumes_dir,
             node: &self.config.node_name,
-            volumes: &now.volumes,
+            volumes: &desired.volumes,
         }
     }
 
@@ -197,18 +197,18 @@ impl Context {
     /// Reports an event that the caller logs in another form. The field path is derived from the pod spec.
     pub async fn report_event(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, message: String) {
         let id = identity(pod);
-        let init = |name: &str| {
+        let is_init = |name: &str| {
             pod.spec
                 .iter()
                 .flat_map(|spec| spec.init_containers.iter().flatten())
                 .any(|container| container.name == name)
         };
-        let ephemeral = |name: &str| pod.spec.as_ref().is_some_and(|spec| ephemeral::find(spec, name).is_some());
+        let is_ephemeral = |name: &str| pod.spec.as_ref().is_some_and(|spec| ephemeral::find(spec, name).is_some());
 
         let field_path = container.map_or(String::new(), |name| {
             let list = match name {
-                name if init(name) => "initContainers",
-                name if ephemeral(name) => "ephemeralContainers",
+                name if is_init(name) => "initContainers",
+                name if is_ephemeral(name) => "ephemeralContainers",
                 _ => "containers",
             };
             format!("spec.{list}{{{name}}}")
@@ -239,6 +239,6 @@ impl Context {
 
 /// Milliseconds since the epoch.
 pub fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    since.as_millis() as u64
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    since_epoch.as_millis() as u64
 }

@@ -43,13 +43,13 @@ pub struct Occurrence {
 /// Correlates recent events.
 #[derive(Default)]
 pub struct EventRecorder {
-    correlated: Correlator,
+    correlator: Correlator,
 }
 
 impl EventRecorder {
     /// Returns the event to report, or `None` if the pod is rate-limited.
-    pub fn record(&mut self, happened: Occurrence, now_ms: u64) -> Option<PodEvent> {
-        let Occurrence { pod: PodIdentity { namespace, name, uid }, field_path, warning, reason, message } = happened;
+    pub fn record(&mut self, occurrence: Occurrence, now_ms: u64) -> Option<PodEvent> {
+        let Occurrence { pod: PodIdentity { namespace, name, uid }, field_path, warning, reason, message } = occurrence;
         let key = EventKey {
             uid: uid.clone(),
             name: name.clone(),
@@ -57,7 +57,7 @@ impl EventRecorder {
             warning,
             reason: reason.clone(),
         };
-        let correlated = self.correlated.take(key, message, now_ms)?;
+        let correlated = self.correlator.take(key, message, now_ms)?;
 
         Some(PodEvent {
             namespace,

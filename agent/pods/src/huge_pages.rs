@@ -48,19 +48,20 @@ pub fn limits(pod: &Pod, container: Option<&Container>, node_pages: &[(u64, u64)
 pub fn rejection(pod: &Pod, node_pages: &[(u64, u64)]) -> Option<PodOutcome> {
     let capacity =
         |size: u64| node_pages.iter().find(|(page_size, _)| *page_size == size).map_or(0, |(_, bytes)| *bytes);
-    let (size, wanted) = total(pod).into_iter().find(|(size, wanted)| *wanted > capacity(*size))?;
+    let (size, requested) = total(pod).into_iter().find(|(size, requested)| *requested > capacity(*size))?;
     let name = format!("hugepages-{}", Quantity::from_units(size as i64, Format::Binary));
     let capacity = capacity(size);
     let message = format!(
-        "Pod was rejected: Node didn't have enough resource: {name}, requested: {wanted}, capacity: {capacity}"
+        "Pod was rejected: Node didn't have enough resource: {name}, requested: {requested}, capacity: {capacity}"
     );
     Some(PodOutcome { failed: true, reason: format!("OutOf{name}"), message })
 }
 
 /// The size of the pages of a volume whose medium is `HugePages` or `HugePages-SIZE`.
 pub fn of_medium(pod: &Pod, medium: &str) -> Result<u64, String> {
-    let fits = |size: &u64| medium == "HugePages" || medium.strip_prefix("HugePages-").and_then(bytes) == Some(*size);
-    match total(pod).into_keys().filter(fits).collect::<Vec<_>>()[..] {
+    let matches_medium =
+        |size: &u64| medium == "HugePages" || medium.strip_prefix("HugePages-").and_then(bytes) == Some(*size);
+    match total(pod).into_keys().filter(matches_medium).collect::<Vec<_>>()[..] {
         [size] => Ok(size),
         [] => Err(format!("the medium {medium} needs a matching huge page limit in the pod's resources")),
         _ => Err("the pod has huge pages of several sizes: name one, as in the medium HugePages-2Mi".into()),

@@ -65,6 +65,7 @@ impl PodManager {
         }
         let volumes = LocalVolumes::new(&config.volumes_dir);
         tokio::task::spawn_blocking(move || volumes.record_existing().inspect_err(|error| tracing::error!("{error}")));
+
         let ctx = Arc::new(Context {
             config,
             deps,
@@ -78,6 +79,7 @@ impl PodManager {
             failures: Mutex::default(),
             kept_layers_evicted: Default::default(),
         });
+
         let directory = PodDirectory::default();
         let mut manager = Manager {
             ctx: ctx.clone(),
@@ -200,16 +202,16 @@ const PANIC_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 impl Manager {
     async fn recover(&mut self) -> anyhow::Result<()> {
-        let mut found: BTreeMap<String, (RuntimePod, bool)> = BTreeMap::new();
+        let mut sandboxes: BTreeMap<String, (RuntimePod, bool)> = BTreeMap::new();
         for recovered in self.ctx.deps.runtime.recover().await? {
-            found.insert(recovered.pod.spec().id.clone(), (recovered.pod, recovered.alive));
+            sandboxes.insert(recovered.pod.spec().id.clone(), (recovered.pod, recovered.alive));
         }
 
         let entries = std::fs::read_dir(&self.ctx.config.root_dir)?.flatten();
         for dir in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
             let Some(record) = PodRecord::load(&dir.path()) else { continue };
             let uid = identity(&record.pod).uid;
-            let sandbox = match found.remove(&uid) {
+            let sandbox = match sandboxes.remove(&uid) {
                 Some((pod, true)) => Some(pod),
                 Some((pod, false)) => {
                     pod.delete().await?;
@@ -227,7 +229,7 @@ impl Manager {
             self.spawn(uid, actor);
         }
 
-        for (uid, (pod, _)) in found {
+        for (uid, (pod, _)) in sandboxes {
             tracing::warn!(pod = %pod.spec().name, %uid, "removing a sandbox that has no pod record");
             if let Err(error) = self.ctx.deps.network.detach(uid).await {
                 tracing::warn!(pod = %pod.spec().name, "cannot release the pod's address: {error}");
@@ -244,31 +246,32 @@ impl Manager {
     fn spawn(&mut self, uid: String, actor: PodActor) {
         let name = self.name_of(&uid);
         let span = actor.span();
-        let life = async move {
-            let ended = catch_panic("pod", &name, actor.run()).await;
-            (uid, ended.map_or_else(TaskExit::Panicked, |()| TaskExit::Finished))
+        let task = async move {
+            let exit = catch_panic("pod", &name, actor.run()).await;
+            (uid, exit.map_or_else(TaskExit::Panicked, |()| TaskExit::Finished))
         };
-        self.tasks.spawn(life.instrument(span));
+        self.tasks.spawn(task.instrument(span));
     }
 
     /// Handles the exit of a pod's task.
-    async fn handle_exit(&mut self, uid: String, ended: TaskExit) {
-        match ended {
+    async fn handle_exit(&mut self, uid: String, exit: TaskExit) {
+        match exit {
             TaskExit::Finished => {
                 self.panics.remove(&uid);
                 // A static pod whose file reappears has the same UID.
-                if !self.pods.remove(&uid).is_some_and(|managed| is_static(&managed.input.borrow().pod)) {
+                let was_static = self.pods.remove(&uid).is_some_and(|managed| is_static(&managed.input.borrow().pod));
+                if !was_static {
                     self.finished.insert(uid);
                 }
             }
             TaskExit::Panicked(message) => {
                 let count = self.panics.entry(uid.clone()).or_default();
-                let wait = PANIC_BACKOFF_MIN.saturating_mul(1 << (*count).min(16)).min(PANIC_BACKOFF_MAX);
+                let delay = PANIC_BACKOFF_MIN.saturating_mul(1 << (*count).min(16)).min(PANIC_BACKOFF_MAX);
                 *count += 1;
                 let pod = self.name_of(&uid);
-                tracing::error!(%pod, "the pod's task panicked and restarts in {} s: {message}", wait.as_secs());
+                tracing::error!(%pod, "the pod's task panicked and restarts in {} s: {message}", delay.as_secs());
                 self.tasks.spawn(async move {
-                    tokio::time::sleep(wait).await;
+                    tokio::time::sleep(delay).await;
                     (uid, TaskExit::BackoffElapsed)
                 });
             }
@@ -282,7 +285,14 @@ impl Manager {
         let input = managed.input.subscribe();
         let pod = input.borrow().pod.clone();
         let dir = PodPaths::new(&self.ctx.config.root_dir, &self.ctx.config.log_dir, &identity(&pod)).dir;
-        let sandbox = self.ctx.deps.runtime.recover_pod(&uid).await.filter(|found| found.alive).map(|found| found.pod);
+        let sandbox = self
+            .ctx
+            .deps
+            .runtime
+            .recover_pod(&uid)
+            .await
+            .filter(|recovered| recovered.alive)
+            .map(|recovered| recovered.pod);
 
         let ctx = self.ctx.clone();
         let directory = self.directory.clone();
@@ -305,8 +315,8 @@ impl Manager {
             }
             tokio::select! {
                 changed = desired.changed() => if changed.is_err() { return Ok(()) },
-                Some(done) = self.tasks.join_next() => match done {
-                    Ok((uid, ended)) => self.handle_exit(uid, ended).await,
+                Some(joined) = self.tasks.join_next() => match joined {
+                    Ok((uid, exit)) => self.handle_exit(uid, exit).await,
                     Err(error) => tracing::error!("a pod's task exited: {error}"),
                 },
             }
@@ -316,9 +326,9 @@ impl Manager {
     /// Removes orphaned devices and files, once all pods are known.
     fn sweep(&self) {
         self.ctx.deps.devices.release(|uid| !self.pods.contains_key(uid));
-        let left = orphans::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
+        let orphaned_dirs = orphans::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
         let ctx = self.ctx.clone();
-        tokio::task::spawn_blocking(move || orphans::remove(&ctx, &left));
+        tokio::task::spawn_blocking(move || orphans::remove(&ctx, &orphaned_dirs));
     }
 
     /// A changed static pod starts only after its predecessor is gone, because they need the same ports and files.
@@ -332,16 +342,16 @@ impl Manager {
     }
 
     fn apply(&mut self, state: &DesiredState) {
-        let mut wanted = BTreeSet::new();
+        let mut desired_uids = BTreeSet::new();
         for pod in state.pods.values() {
             let uid = identity(pod).uid;
-            wanted.insert(uid.clone());
+            desired_uids.insert(uid.clone());
             if self.finished.contains(&uid) || self.waits_for_predecessor(pod, &uid) {
                 continue;
             }
 
             let managed = self.pods.get_mut(&uid);
-            let has_same_spec = |known: &Arc<Pod>| Arc::ptr_eq(known, pod) || known.spec == pod.spec;
+            let has_same_spec = |current_pod: &Arc<Pod>| Arc::ptr_eq(current_pod, pod) || current_pod.spec == pod.spec;
             let unchanged = managed.as_ref().filter(|managed| has_same_spec(&managed.input.borrow().pod));
             let reads = unchanged.and_then(|managed| managed.reads.clone());
             let reads = reads.unwrap_or_else(|| Arc::new(reads::of_pod(&skiff_json::json!(**pod))));
@@ -372,8 +382,8 @@ impl Manager {
             }
         }
 
-        self.finished.retain(|uid| !state.synced || wanted.contains(uid));
-        for (_, managed) in self.pods.iter().filter(|(uid, _)| !wanted.contains(*uid)) {
+        self.finished.retain(|uid| !state.synced || desired_uids.contains(uid));
+        for (_, managed) in self.pods.iter().filter(|(uid, _)| !desired_uids.contains(*uid)) {
             // Static pods are known without a server.
             managed.input.send_if_modified(|input| {
                 let is_newly_removed = (state.synced || is_static(&input.pod)) && !input.removed;

@@ -19,21 +19,21 @@ static STORAGE: Durations = Durations::new("storage_operation_duration_seconds",
 
 /// Records a runtime operation, named like its CRI call.
 pub async fn runtime<T, E>(operation: &str, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let labels = [("operation_type", operation)];
     let result = work.await;
 
     OPERATIONS.add(&labels, 1);
     ERRORS.add(&labels, result.is_err().into());
-    DURATIONS.observe(&labels, begun.elapsed());
+    DURATIONS.observe(&labels, started_at.elapsed());
     result
 }
 
-/// Records the set-up of a volume, which started at `begun`.
-pub fn volume_mount(plugin: &str, begun: Instant, has_failed: bool) {
+/// Records the set-up of a volume, which began at `started_at`.
+pub fn volume_mount(plugin: &str, started_at: Instant, has_failed: bool) {
     let labels = [("operation_name", "volume_mount"), ("volume_plugin", plugin)];
     STORAGE_ERRORS.add(&labels, has_failed.into());
-    STORAGE.observe(&labels, begun.elapsed());
+    STORAGE.observe(&labels, started_at.elapsed());
 }
 
 /// The text for `/metrics`.

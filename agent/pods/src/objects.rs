@@ -51,7 +51,7 @@ impl<T> PartialEq for ObjectMap<T> {
 
 impl<T> ObjectMap<T> {
     pub fn get(&self, key: &Key) -> Option<&Arc<T>> {
-        self.0.get(key).map(|held| &held.0)
+        self.0.get(key).map(|object| &object.0)
     }
 
     pub fn insert(&mut self, key: Key, object: Arc<T>) {
@@ -64,9 +64,9 @@ impl<T> ObjectMap<T> {
 
     /// Removes all objects of a namespace.
     pub fn remove_namespace(&mut self, namespace: &str) {
-        let from = self.0.range((namespace.to_owned(), String::new())..);
+        let entries = self.0.range((namespace.to_owned(), String::new())..);
         let keys: Vec<Key> =
-            from.map(|(key, _)| key).take_while(|(key_namespace, _)| key_namespace == namespace).cloned().collect();
+            entries.map(|(key, _)| key).take_while(|(key_namespace, _)| key_namespace == namespace).cloned().collect();
         for key in &keys {
             self.remove(key);
         }
@@ -85,13 +85,13 @@ impl<T> ObjectMap<T> {
     }
 
     pub fn values(&self) -> impl Iterator<Item = &Arc<T>> {
-        self.0.values().map(|held| &held.0)
+        self.0.values().map(|object| &object.0)
     }
 
     /// The objects of one namespace.
     pub fn namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<T>> {
-        let from = self.0.range((namespace.to_owned(), String::new())..);
-        from.take_while(move |((key_namespace, _), _)| key_namespace == namespace).map(|(_, held)| &held.0)
+        let entries = self.0.range((namespace.to_owned(), String::new())..);
+        entries.take_while(move |((key_namespace, _), _)| key_namespace == namespace).map(|(_, object)| &object.0)
     }
 
     /// The entries that differ in `later`, with the old and new value. The cost is proportional to the differences.

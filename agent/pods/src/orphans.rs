@@ -9,38 +9,39 @@ use crate::storage::exposed;
 
 /// Finds pod and log directories whose UID is not known.
 pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let below = |dir: &Path, parts: usize| {
+    let orphans_in = |dir: &Path, name_parts: usize| {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        let is_left = |entry: &fs::DirEntry| {
+        let is_orphan = |entry: &fs::DirEntry| {
             let name = entry.file_name();
-            let is_unknown = name.to_string_lossy().splitn(parts, '_').nth(parts - 1).is_some_and(|uid| !is_known(uid));
-            is_unknown && entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_symlink() && parts > 1)
+            let is_unknown =
+                name.to_string_lossy().splitn(name_parts, '_').nth(name_parts - 1).is_some_and(|uid| !is_known(uid));
+            is_unknown && entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_symlink() && name_parts > 1)
         };
-        entries.filter(is_left).map(|entry| entry.path()).collect::<Vec<_>>()
+        entries.filter(is_orphan).map(|entry| entry.path()).collect::<Vec<_>>()
     };
     // `UID`, and `NAMESPACE_NAME_UID`.
-    let logs = below(&config.log_dir, 3)
+    let logs = orphans_in(&config.log_dir, 3)
         .into_iter()
         .filter(|dir| is_link_to_logs(dir) || !dir.is_symlink() && holds_only_logs(dir));
-    below(&config.root_dir, 1).into_iter().chain(logs).collect()
+    orphans_in(&config.root_dir, 1).into_iter().chain(logs).collect()
 }
 
 /// Whether this is a link to `pods/` and its own name, as made for `/var/log/pods`.
 fn is_link_to_logs(path: &Path) -> bool {
-    path.read_link().is_ok_and(|to| to.ends_with(Path::new("pods").join(path.file_name().unwrap_or_default())))
+    path.read_link().is_ok_and(|target| target.ends_with(Path::new("pods").join(path.file_name().unwrap_or_default())))
 }
 
 /// Whether a directory holds only `CONTAINER/ATTEMPT.log*`. The data directory may have had an unrelated `logs`
 /// directory before.
-fn holds_only_logs(pod: &Path) -> bool {
-    let has_only = |dir: &Path, is_ours: &dyn Fn(fs::DirEntry) -> bool| {
-        fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_ours))
+fn holds_only_logs(pod_dir: &Path) -> bool {
+    let has_only = |dir: &Path, is_expected: &dyn Fn(fs::DirEntry) -> bool| {
+        fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_expected))
     };
     let is_log = |file: fs::DirEntry| {
         let name = file.file_name();
         name.to_string_lossy().split_once(".log").is_some_and(|(attempt, _)| attempt.parse::<u32>().is_ok())
     };
-    has_only(pod, &|container| has_only(&container.path(), &is_log))
+    has_only(pod_dir, &|container| has_only(&container.path(), &is_log))
 }
 
 /// Removes the directories, except those that contain a mount, whose files do not belong to the pod.

@@ -22,6 +22,7 @@ impl PodActor {
         if self.sandbox.is_some() || self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
             return;
         }
+
         let host = admit::HostSecurity::read();
         let pressure = self.pressure_state.borrow().pressure;
         let rejection = admit::rejection(self.pod(), &self.ctx.config.allowed_unsafe_sysctls, host);
@@ -30,15 +31,19 @@ impl PodActor {
             tracing::debug!("admitted the pod: it has run on this node before");
             return;
         }
+
         let rejection = rejection.or_else(|| huge_pages::rejection(self.pod(), self.ctx.deps.runtime.huge_pages()));
         let mut rejection = rejection.or_else(|| self.shutdown_rejection()).or_else(|| pressure.rejection(self.pod()));
         // A pod with allocated resources was admitted by an earlier agent.
-        if rejection.is_none() && self.observed.given.is_empty() && self.reserve_or_reject().await.is_some() {
-            tokio::time::sleep(RECHECK_AFTER).await;
+        if rejection.is_none() && self.observed.given.is_empty() {
             rejection = self.reserve_or_reject().await;
+            if rejection.is_some() {
+                tokio::time::sleep(RECHECK_AFTER).await;
+                rejection = self.reserve_or_reject().await;
+            }
         }
-        if let Some(end) = rejection {
-            self.act(Action::End(end), now_ms()).await;
+        if let Some(outcome) = rejection {
+            self.act(Action::End(outcome), now_ms()).await;
             return;
         }
 
@@ -53,7 +58,7 @@ impl PodActor {
         let mut node = None;
         if needs_node(self.pod(), &Footprint::of(self.pod())) {
             let read = tokio::time::timeout(NODE_WAIT_MAX, self.ctx.deps.node.node()).await;
-            let read = read.unwrap_or_else(|late| Err(crate::traits::NodeError::ReadNode(late.to_string())));
+            let read = read.unwrap_or_else(|elapsed| Err(crate::traits::NodeError::ReadNode(elapsed.to_string())));
             node = read.inspect_err(|error| tracing::warn!("admitting a pod without the node's labels: {error}")).ok();
         }
 
@@ -63,11 +68,11 @@ impl PodActor {
             allocatable.retain(|name, _| !offers.borrow().contains_key(name));
         }
 
-        let offer = NodeAllocatable {
+        let node_allocatable = NodeAllocatable {
             capacity: self.ctx.config.capacity,
             max_pods: self.ctx.config.max_pods,
             node: node.as_ref(),
         };
-        self.occupant.admit(self.pod(), &offer, &self.ctx.now())
+        self.occupant.admit(self.pod(), &node_allocatable, &self.ctx.now())
     }
 }

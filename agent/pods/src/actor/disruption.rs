@@ -21,11 +21,13 @@ impl PodActor {
 
     /// Terminates the pod if it is selected for eviction or shutdown, or shortens its grace period.
     pub(super) async fn handle_disruption(&mut self) {
-        let strain = self.pressure_state.borrow_and_update().clone();
-        if let Some(eviction) = strain.evicted.filter(|eviction| eviction.uid == identity(self.pod()).uid) {
+        let pressure_state = self.pressure_state.borrow_and_update().clone();
+        if let Some(eviction) = pressure_state.evicted.filter(|eviction| eviction.uid == identity(self.pod()).uid) {
             self.disrupt(EVICTED, &eviction.message, eviction.grace_seconds).await;
         }
-        if let Some(shutdown) = strain.shutdown.filter(|shutdown| shutdown.with_critical || !is_critical(self.pod())) {
+        if let Some(shutdown) =
+            pressure_state.shutdown.filter(|shutdown| shutdown.with_critical || !is_critical(self.pod()))
+        {
             let message = "Pod was terminated in response to imminent node shutdown.";
             self.disrupt(TERMINATED, message, shutdown.grace_seconds).await;
         }
@@ -35,8 +37,8 @@ impl PodActor {
         if self.fail(reason, message.into()).await {
             self.observed.disruption = Some(message.into());
         }
-        let most = self.observed.grace_seconds_max.get_or_insert(grace_seconds);
-        *most = grace_seconds.min(*most);
+        let max_grace_seconds = self.observed.grace_seconds_max.get_or_insert(grace_seconds);
+        *max_grace_seconds = grace_seconds.min(*max_grace_seconds);
     }
 
     /// The rejection for a new pod during node shutdown.
@@ -52,7 +54,7 @@ impl PodActor {
     /// Restarts a static pod after a node shutdown, because no controller replaces it.
     pub(super) fn restart_static_after_shutdown(&mut self) {
         let is_by_shutdown =
-            self.observed.end.as_ref().is_some_and(|end| [TERMINATED, REJECTED].contains(&end.reason.as_str()));
+            self.observed.end.as_ref().is_some_and(|outcome| [TERMINATED, REJECTED].contains(&outcome.reason.as_str()));
         if is_by_shutdown && is_static(self.pod()) {
             self.observed.end = None;
             self.observed.disruption = None;

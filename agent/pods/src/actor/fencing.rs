@@ -28,13 +28,13 @@ impl PodActor {
 
         let is_requested = lease::request(self.pod()).is_some() && (state.lease.is_some() || !self.fencing.released);
         if is_requested || may_have_lease && !self.fencing.released {
-            let renewer = self.ctx.lease_holder(self.pod());
+            let lease_holder = self.ctx.lease_holder(self.pod());
             let sender = self.sender.clone();
             let confirm = move |request| {
                 let sender = sender.clone();
                 async move { drop(sender.send(Event::Leased(request)).await) }
             };
-            self.fencing.lease_holder = Some(AbortOnDropHandle::new(spawn_step(renewer.run(sandbox, confirm))));
+            self.fencing.lease_holder = Some(AbortOnDropHandle::new(spawn_step(lease_holder.run(sandbox, confirm))));
         }
     }
 
@@ -65,15 +65,16 @@ impl PodActor {
         }
 
         let Some(lease) = state.lease else { return };
-        let (was_frozen, freezes) = self.fencing.seen.unwrap_or((false, lease.freezes - u32::from(lease.frozen)));
+        let (was_frozen, previous_freezes) =
+            self.fencing.seen.unwrap_or((false, lease.freezes - u32::from(lease.frozen)));
         self.fencing.seen = Some((lease.frozen, lease.freezes));
 
-        if lease.freezes > freezes {
+        if lease.freezes > previous_freezes {
             self.suspend_probes();
             let message = "Froze the pod: its fencing lease expired. It resumes here unless it was moved";
             self.report(true, "Frozen", message).await;
         }
-        if !lease.frozen && (was_frozen || lease.freezes > freezes) {
+        if !lease.frozen && (was_frozen || lease.freezes > previous_freezes) {
             self.resume_probes();
             self.report(false, "Resumed", "Resumed the pod: it was not moved while it was frozen").await;
         }
@@ -81,17 +82,17 @@ impl PodActor {
 
     /// A frozen container is not ready, and must not fail its liveness probe.
     fn suspend_probes(&mut self) {
-        for live in self.live.values_mut() {
-            live.probes = None;
+        for tasks in self.live.values_mut() {
+            tasks.probes = None;
         }
-        for seen in self.observed.containers.values_mut() {
-            seen.ready = false;
+        for container in self.observed.containers.values_mut() {
+            container.ready = false;
         }
     }
 
     fn resume_probes(&mut self) {
-        for (name, seen) in self.observed.containers.clone() {
-            if let Stage::Running { started_ms, killing: false } = seen.stage {
+        for (name, container) in self.observed.containers.clone() {
+            if let Stage::Running { started_ms, killing: false } = container.stage {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
             }
         }

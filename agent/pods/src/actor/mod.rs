@@ -73,15 +73,15 @@ impl PodActor {
         let current = input.borrow_and_update().clone();
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let paths = PodPaths::new(&ctx.config.root_dir, &ctx.config.log_dir, &identity(&current.pod));
-        let written = current.pod.status.clone().unwrap_or_default();
-        let over = matches!(written.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let api_status = current.pod.status.clone().unwrap_or_default();
+        let is_terminal = matches!(api_status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let mut observed = ObservedPod { start_ms: now_ms(), ..ObservedPod::default() };
 
-        if over {
-            let has_failed = written.phase.as_deref() == Some("Failed");
+        if is_terminal {
+            let has_failed = api_status.phase.as_deref() == Some("Failed");
             observed.end = Some(PodOutcome {
                 failed: has_failed,
-                reason: written.reason.clone().unwrap_or_default(),
+                reason: api_status.reason.clone().unwrap_or_default(),
                 message: String::new(),
             });
         }
@@ -120,7 +120,7 @@ impl PodActor {
             blocked: None,
             sandbox_backoff: Backoff::default(),
             files_backoff: Backoff::default(),
-            skip_status: over,
+            skip_status: is_terminal,
             events,
             sender,
         }
@@ -162,8 +162,8 @@ impl PodActor {
     }
 
     /// Resumes interrupted operations from the runtime's state.
-    fn resume(&mut self, alive: bool) {
-        match (&self.observed.sandbox, alive) {
+    fn resume(&mut self, is_alive: bool) {
+        match (&self.observed.sandbox, is_alive) {
             (Sandbox::Ready { .. }, true) | (Sandbox::None, false) => {}
             _ => self.observed.sandbox = Sandbox::Lost,
         }
@@ -173,21 +173,21 @@ impl PodActor {
 
         let sandbox = self.sandbox.clone();
         let mut running = Vec::new();
-        for (name, seen) in &mut self.observed.containers {
-            let state = sandbox.as_ref().and_then(|sandbox| sandbox.container(&container_id(name, seen.attempt)));
-            if matches!(seen.stage, Stage::Starting) {
-                seen.stage = match state {
+        for (name, observed) in &mut self.observed.containers {
+            let state = sandbox.as_ref().and_then(|sandbox| sandbox.container(&container_id(name, observed.attempt)));
+            if matches!(observed.stage, Stage::Starting) {
+                observed.stage = match state {
                     Some(state) => Stage::Running { started_ms: state.started_ms, killing: false },
                     None => Stage::default(),
                 };
             }
-            if let Stage::Running { started_ms, killing } = &mut seen.stage {
+            if let Stage::Running { started_ms, killing } = &mut observed.stage {
                 *killing = false;
                 running.push((name.clone(), *started_ms));
             }
         }
 
-        if alive && self.observed.sandbox != Sandbox::Lost {
+        if is_alive && self.observed.sandbox != Sandbox::Lost {
             for (name, started_ms) in running {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
             }
@@ -213,7 +213,7 @@ impl PodActor {
         self.handle_disruption().await;
 
         loop {
-            let begun = std::time::Instant::now();
+            let started_at = std::time::Instant::now();
             self.observe().await;
             if let Some(step_ms) = clock.take() {
                 self.follow_clock(step_ms);
@@ -235,14 +235,14 @@ impl PodActor {
             }
 
             self.publish(now).await;
-            crate::metrics::POD_WORKER.observe(&[("operation_type", "sync")], begun.elapsed());
+            crate::metrics::POD_WORKER.observe(&[("operation_type", "sync")], started_at.elapsed());
             if self.observed.cleaned {
                 return;
             }
 
             let retry_ms = [self.resize_retry_ms, self.replace_ms].into_iter().filter(|at_ms| *at_ms > now);
             let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).chain(self.report_ms).fold(self.renew_ms, u64::min);
-            let resize_is_pending = self.observed.resize.pending.is_some();
+            let is_resize_pending = self.observed.resize.pending.is_some();
 
             tokio::select! {
                 changed = self.input.changed() => match changed {
@@ -252,7 +252,7 @@ impl PodActor {
                 },
                 Some(event) = self.events.recv() => self.handle(event).await,
                 () = wait_for_change(&mut self.states) => {}
-                () = self.allocation.freed(), if resize_is_pending => {}
+                () = self.allocation.freed(), if is_resize_pending => {}
                 Ok(()) = self.pressure_state.changed() => self.handle_disruption().await,
                 step_ms = clock.stepped() => self.follow_clock(step_ms),
                 () = sleep_until(wake_ms), if wake_ms < u64::MAX => {
@@ -288,8 +288,8 @@ impl PodActor {
 
     fn take_input(&mut self) {
         let next = self.input.borrow_and_update().clone();
-        let objects_changed = next.objects != self.current.objects;
-        let labels_changed = next.pod.metadata.labels != self.current.pod.metadata.labels
+        let have_objects_changed = next.objects != self.current.objects;
+        let has_metadata_changed = next.pod.metadata.labels != self.current.pod.metadata.labels
             || next.pod.metadata.annotations != self.current.pod.metadata.annotations;
         let next_images = containers(&next.pod).map(|container| &container.image);
         let current_images = containers(self.pod()).map(|container| &container.image);
@@ -300,10 +300,10 @@ impl PodActor {
         self.current = next;
         recover_from_status(&self.current.pod, &mut self.observed, now_ms());
 
-        if objects_changed {
+        if have_objects_changed {
             // A missing object may exist now.
-            for seen in self.observed.containers.values_mut() {
-                if let Stage::Waiting { reason, retry_ms, .. } = &mut seen.stage
+            for observed in self.observed.containers.values_mut() {
+                if let Stage::Waiting { reason, retry_ms, .. } = &mut observed.stage
                     && reason == "CreateContainerConfigError"
                 {
                     *retry_ms = 0;
@@ -317,7 +317,7 @@ impl PodActor {
             }
         }
 
-        if (objects_changed || labels_changed) && prepare::follows_objects(&self.current.pod) {
+        if (have_objects_changed || has_metadata_changed) && prepare::follows_objects(&self.current.pod) {
             self.refresh(false);
         }
     }
@@ -342,9 +342,9 @@ impl PodActor {
 
     fn container(&self, name: &str) -> Option<Container> {
         let spec = self.pod().spec.as_ref()?;
-        let mut lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        let found = lasting.find(|container| container.name == name).cloned();
-        found.or_else(|| ephemeral::find(spec, name).map(ephemeral::container))
+        let mut spec_containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let matching = spec_containers.find(|container| container.name == name).cloned();
+        matching.or_else(|| ephemeral::find(spec, name).map(ephemeral::container))
     }
 
     /// The container instance whose PID namespace an ephemeral container joins, or empty for none.
@@ -353,7 +353,9 @@ impl PodActor {
             return Ok(String::new());
         };
         match self.observed.containers.get(target) {
-            Some(seen) if matches!(seen.stage, Stage::Running { .. }) => Ok(container_id(target, seen.attempt)),
+            Some(observed) if matches!(observed.stage, Stage::Running { .. }) => {
+                Ok(container_id(target, observed.attempt))
+            }
             _ => Err(format!("unable to find target container {target}")),
         }
     }
@@ -398,8 +400,8 @@ impl PodActor {
             }
             Action::Start { name } => self.start(&name, now),
             Action::Kill { name, grace_seconds } => {
-                let left = self.grace_left(&name, grace_seconds, now);
-                self.kill(&name, left, None).await;
+                let remaining_seconds = self.grace_left(&name, grace_seconds, now);
+                self.kill(&name, remaining_seconds, None).await;
             }
             Action::Replace { .. } if now < self.replace_ms => {}
             Action::Replace { name, grace_seconds } => {
@@ -414,11 +416,13 @@ impl PodActor {
                 self.start_over(now);
                 return true;
             }
-            Action::End(end) => {
-                if !end.reason.is_empty() {
-                    self.ctx.report_event(self.pod(), None, end.failed, &end.reason, end.message.clone()).await;
+            Action::End(outcome) => {
+                if !outcome.reason.is_empty() {
+                    self.ctx
+                        .report_event(self.pod(), None, outcome.failed, &outcome.reason, outcome.message.clone())
+                        .await;
                 }
-                self.observed.end = Some(end);
+                self.observed.end = Some(outcome);
                 return true;
             }
             Action::Clean => {
@@ -470,8 +474,8 @@ impl PodActor {
 
     fn tear_down(&mut self) {
         self.observed.sandbox = Sandbox::TearingDown;
-        for live in self.live.values() {
-            live.cancel.cancel();
+        for tasks in self.live.values() {
+            tasks.cancel.cancel();
         }
         self.live.clear();
         self.states = None;
@@ -479,26 +483,27 @@ impl PodActor {
         self.storage = None;
 
         // A terminal pod's volumes are no longer read and may have filled the disk.
-        let unused = self.observed.end.is_some().then(|| self.paths.volumes());
+        let unused_volumes_dir = self.observed.end.is_some().then(|| self.paths.volumes());
         let lacks_space = self.pressure_state.borrow().pressure.disk;
-        let is_evicted_for_storage = lacks_space && self.observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
+        let is_evicted_for_storage =
+            lacks_space && self.observed.end.as_ref().is_some_and(|outcome| outcome.reason == EVICTED);
 
         let ctx = self.ctx.clone();
         let pod = self.pod().clone();
         let sandbox = self.sandbox.take();
         let sender = self.sender.clone();
         spawn_step(async move {
-            let down = async || {
+            let try_tear_down = async || {
                 let work = prepare::tear_down(&ctx, &pod, sandbox.clone());
                 catch_panic("tear down", &identity(&pod).uid, work).await.flatten()
             };
-            while let Err(error) = down().await {
+            while let Err(error) = try_tear_down().await {
                 ctx.log_failure(&pod, None, "FailedKillPod", &format!("cannot tear the pod down: {error}"));
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
 
             kept_layers::release(&ctx, &pod, is_evicted_for_storage);
-            if let Some(dir) = unused {
+            if let Some(dir) = unused_volumes_dir {
                 let discarded =
                     spawn_blocking_step(move || dir.exists().then(|| ctx.deps.runtime.trash().discard(&dir))).await;
                 let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -526,12 +531,12 @@ impl PodActor {
     }
 
     /// Writes the pod's files, initially or after an object change or for token renewal.
-    fn refresh(&mut self, first: bool) {
+    fn refresh(&mut self, is_first: bool) {
         // Clear the timer in case the write is skipped. The next successful write sets it again.
         self.renew_ms = u64::MAX;
         let Some(sandbox) = self.sandbox.clone() else { return };
         self.refresh_again = self.refreshing;
-        if self.refreshing || (!first && self.observed.volumes != Volumes::Ready) {
+        if self.refreshing || (!is_first && self.observed.volumes != Volumes::Ready) {
             return;
         }
 
@@ -543,24 +548,24 @@ impl PodActor {
         let ip = self.ip();
         let sender = self.sender.clone();
         spawn_step(async move {
-            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first, tokens);
+            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, is_first, tokens);
             let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
-            let _ = sender.send(Event::Files { first, result }).await;
+            let _ = sender.send(Event::Files { first: is_first, result }).await;
         });
     }
 
     /// Reattaches the pod to the network after an agent restart.
     fn reattach(&self) {
-        let (Some(sandbox), Some(PodIps(known))) = (self.sandbox.clone(), self.ip()) else { return };
+        let (Some(sandbox), Some(PodIps(recorded_ips))) = (self.sandbox.clone(), self.ip()) else { return };
 
         let ctx = self.ctx.clone();
         let pod = self.pod().clone();
         let sender = self.sender.clone();
         spawn_step(async move {
             match prepare::attach(&ctx, &pod, &sandbox).await {
-                Ok(ips) if known.iter().all(|ip| ips.contains(ip)) => {}
+                Ok(ips) if recorded_ips.iter().all(|ip| ips.contains(ip)) => {}
                 Ok(_) => {
-                    let _ = sender.send(Event::AddressLost(known)).await;
+                    let _ = sender.send(Event::AddressLost(recorded_ips)).await;
                 }
                 Err(reason) => {
                     let message = format!("reattach the pod to the network: {reason}");
@@ -578,35 +583,35 @@ impl PodActor {
             allocated.as_ref().map(|container_resources| with_pod_limits(container_resources, pod_level.as_ref()));
         let restarts = self.seen(name).restarts;
 
-        let is_like_docker = crate::spec::docker::keeps_files(self.pod());
+        let uses_docker_backoff = crate::spec::docker::keeps_files(self.pod());
         let is_requested = crate::spec::docker::requested_restart(self.pod(), name, restarts).is_some();
-        let seen = self.seen(name);
-        seen.resources = allocated;
-        seen.inherited = pod_level;
-        let replaced = std::mem::take(&mut seen.replaced);
-        if let Stage::Exited(exit) = &seen.stage {
-            seen.last = Some(exit.clone());
-            seen.attempt += 1;
-            seen.restarts += 1;
+        let observed = self.seen(name);
+        observed.resources = allocated;
+        observed.inherited = pod_level;
+        let was_replaced = std::mem::take(&mut observed.replaced);
+        if let Stage::Exited(exit) = &observed.stage {
+            observed.last = Some(exit.clone());
+            observed.attempt += 1;
+            observed.restarts += 1;
             if is_requested {
-                seen.backoff = Default::default();
-            } else if is_like_docker {
-                seen.backoff.attempt_like_docker(now);
-            } else if !replaced {
-                seen.backoff.attempt(now);
+                observed.backoff = Default::default();
+            } else if uses_docker_backoff {
+                observed.backoff.attempt_like_docker(now);
+            } else if !was_replaced {
+                observed.backoff.attempt(now);
             }
         }
 
-        seen.stage = Stage::Starting;
-        seen.image = container.image.clone().unwrap_or_default();
-        let attempt = seen.attempt;
+        observed.stage = Stage::Starting;
+        observed.image = container.image.clone().unwrap_or_default();
+        let attempt = observed.attempt;
 
         // Persist first, or a restarted agent would start the container twice.
         self.save(self.reported.clone());
 
         let processes_of = self.processes_of(name);
         self.stopping_since_ms = None;
-        let live = ContainerTasks::default();
+        let tasks = ContainerTasks::default();
         let starter = ContainerStarter {
             ctx: self.ctx.clone(),
             pod: self.allocated_pod(),
@@ -614,9 +619,9 @@ impl PodActor {
             sandbox,
             ip: self.observed.ip.clone(),
             processes_of,
-            cancel: live.cancel.clone(),
+            cancel: tasks.cancel.clone(),
         };
-        self.live.insert(name.to_owned(), live);
+        self.live.insert(name.to_owned(), tasks);
 
         let name = name.to_owned();
         let sender = self.sender.clone();
@@ -630,29 +635,34 @@ impl PodActor {
 
     /// The remaining grace period. A pod has only one, so sidecars, which stop in sequence, get the remainder.
     fn grace_left(&mut self, name: &str, grace_seconds: u64, now: u64) -> u64 {
-        if grace_seconds == 0 || self.live.get(name).is_some_and(|live| live.kill.is_some()) {
+        if grace_seconds == 0 || self.live.get(name).is_some_and(|tasks| tasks.kill.is_some()) {
             return grace_seconds;
         }
-        let passed = now.saturating_sub(*self.stopping_since_ms.get_or_insert(now)) / 1000;
-        grace_seconds.saturating_sub(passed).max(MIN_GRACE_AFTER_HOOK.as_secs().min(grace_seconds))
+
+        let stopping_since_ms = *self.stopping_since_ms.get_or_insert(now);
+        let elapsed_seconds = now.saturating_sub(stopping_since_ms) / 1000;
+        grace_seconds.saturating_sub(elapsed_seconds).max(MIN_GRACE_AFTER_HOOK.as_secs().min(grace_seconds))
     }
 
     /// Starts stopping a container, or shortens a stop in progress. `restart_reason` is set if it will be restarted.
     async fn kill(&mut self, name: &str, grace_seconds: u64, restart_reason: Option<decisions::RestartReason>) {
         let Some(container) = self.container(name) else { return };
-        let live = self.live.entry(name.to_owned()).or_default();
-        live.cancel.cancel();
+        let tasks = self.live.entry(name.to_owned()).or_default();
+        tasks.cancel.cancel();
         let deadline_ms = now_ms().saturating_add(grace_seconds.saturating_mul(1000));
+
         let Some(sandbox) = self.sandbox.clone() else { return };
-        if !matches!(self.observed.containers.get(name).map(|seen| &seen.stage), Some(Stage::Running { .. })) {
+        let stage = self.observed.containers.get(name).map(|observed| &observed.stage);
+        if !matches!(stage, Some(Stage::Running { .. })) {
             return;
         }
-        let is_shortened = match &live.kill {
-            Some((_, before_ms)) if *before_ms <= deadline_ms => return,
+
+        let is_shortened = match &tasks.kill {
+            Some((_, previous_deadline_ms)) if *previous_deadline_ms <= deadline_ms => return,
             Some(_) => true,
             None => false,
         };
-        live.probes = live.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
+        tasks.probes = tasks.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
         if is_shortened {
             tracing::debug!(container = name, grace_seconds, "shortening the grace period");
         } else {
@@ -663,15 +673,16 @@ impl PodActor {
         }
 
         // The spec or the tag may name another image by now.
-        let running = self.seen(name).image_ref.clone();
+        let image_ref = self.seen(name).image_ref.clone();
         let images = self.ctx.deps.runtime.images();
-        let image = images.resolve(&running).or_else(|| images.resolve(container.image.as_deref()?));
+        let image = images.resolve(&image_ref).or_else(|| images.resolve(container.image.as_deref()?));
         let signal = stop_signal(&container, &image.map(|image| image.config).unwrap_or_default());
         let attempt = self.seen(name).attempt;
         if let Stage::Running { killing, .. } = &mut self.seen(name).stage {
             *killing = true;
         }
-        let killer = ContainerStop {
+
+        let stop = ContainerStop {
             ctx: self.ctx.clone(),
             pod: self.pod().clone(),
             target: target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref()),
@@ -680,24 +691,24 @@ impl PodActor {
             hook: !is_shortened,
             signal,
         };
-        let task = AbortOnDropHandle::new(spawn_step(killer.kill()));
+        let task = AbortOnDropHandle::new(spawn_step(stop.kill()));
         self.live.entry(name.to_owned()).or_default().kill = Some((task, deadline_ms));
     }
 
     fn start_probes(&mut self, name: &str, age: Duration) {
         let (Some(container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
-        let seen = self.seen(name);
-        let attempt = seen.attempt;
-        let restored = (seen.started, seen.ready);
+        let observed = self.seen(name);
+        let attempt = observed.attempt;
+        let restored = (observed.started, observed.ready);
         let target = target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref());
 
-        let (sender, mut update) = mpsc::channel(4);
+        let (sender, mut updates) = mpsc::channel(4);
         let events = self.sender.clone();
-        let owner = name.to_owned();
+        let container_name = name.to_owned();
         let task = spawn_step(async move {
             let forward = async {
-                while let Some(update) = update.recv().await {
-                    let event = Event::Probe { name: owner.clone(), attempt, update };
+                while let Some(update) = updates.recv().await {
+                    let event = Event::Probe { name: container_name.clone(), attempt, update };
                     if events.send(event).await.is_err() {
                         return;
                     }

@@ -47,18 +47,18 @@ impl PodActor {
             .observed
             .containers
             .iter()
-            .filter(|(_, seen)| matches!(seen.stage, Stage::Running { .. }))
-            .map(|(name, seen)| (name.clone(), seen.attempt))
+            .filter(|(_, observed)| matches!(observed.stage, Stage::Running { .. }))
+            .map(|(name, observed)| (name.clone(), observed.attempt))
             .collect();
         for (name, attempt) in running {
             let id = container_id(&name, attempt);
-            let found = state.containers.iter().find(|container| container.id == id);
-            let exit = match found {
-                Some(ended) if ended.phase == Phase::Exited => Some(self.exit_of(&name, attempt, ended)),
+            let runtime_container = state.containers.iter().find(|container| container.id == id);
+            let exit = match runtime_container {
+                Some(exited) if exited.phase == Phase::Exited => Some(self.exit_from_runtime(&name, attempt, exited)),
                 Some(_) if state.fenced => {
                     let killed = Exit { id: id.clone(), code: 137, reason: "Error".into(), ..Exit::default() };
                     Some(Exit {
-                        started_ms: found.map_or(0, |container| container.started_ms),
+                        started_ms: runtime_container.map_or(0, |container| container.started_ms),
                         finished_ms: now_ms(),
                         ..killed
                     })
@@ -104,11 +104,12 @@ impl PodActor {
     /// Marks recorded containers as exited if the sandbox is gone, as after a power failure. A deleted pod gets no new
     /// sandbox and would otherwise wait for their exit forever.
     async fn mark_exited_without_sandbox(&mut self) {
-        let running = self.observed.containers.iter().filter(|(_, seen)| matches!(seen.stage, Stage::Running { .. }));
-        for (name, seen) in running.map(|(name, seen)| (name.clone(), seen.clone())).collect::<Vec<_>>() {
-            let Stage::Running { started_ms, .. } = seen.stage else { continue };
+        let running =
+            self.observed.containers.iter().filter(|(_, observed)| matches!(observed.stage, Stage::Running { .. }));
+        for (name, observed) in running.map(|(name, observed)| (name.clone(), observed.clone())).collect::<Vec<_>>() {
+            let Stage::Running { started_ms, .. } = observed.stage else { continue };
             let exit = Exit {
-                id: container_id(&name, seen.attempt),
+                id: container_id(&name, observed.attempt),
                 code: 137,
                 reason: "ContainerStatusUnknown".into(),
                 message: "The container exited together with the pod's helper process".into(),
@@ -123,7 +124,8 @@ impl PodActor {
     /// Removes instances whose exit a previous agent recorded just before it stopped.
     pub(super) fn remove_exited(&self) {
         let Some(sandbox) = &self.sandbox else { return };
-        let exits = self.observed.containers.values().flat_map(|seen| seen.exit().into_iter().chain(&seen.last));
+        let exits =
+            self.observed.containers.values().flat_map(|observed| observed.exit().into_iter().chain(&observed.last));
         for exit in exits {
             spawn_step(remove_container(sandbox.clone(), exit.id.clone()));
         }
@@ -134,8 +136,8 @@ impl PodActor {
         self.ctx.deps.devices.release(|pod| pod == uid);
     }
 
-    fn exit_of(&self, name: &str, attempt: u32, ended: &skiff_runtime::ContainerState) -> Exit {
-        let reason = match (ended.oom_killed, ended.exit_code) {
+    fn exit_from_runtime(&self, name: &str, attempt: u32, exited: &skiff_runtime::ContainerState) -> Exit {
+        let reason = match (exited.oom_killed, exited.exit_code) {
             (true, _) => "OOMKilled",
             (false, 0) => "Completed",
             _ => "Error",
@@ -144,19 +146,19 @@ impl PodActor {
         let should_use_logs = self
             .container(name)
             .is_some_and(|container| container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
-        let log = (should_use_logs && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
+        let log = (should_use_logs && exited.exit_code != 0).then(|| self.paths.log(name, attempt));
         let mut message = termination_message(&self.paths.termination(name, attempt), log.as_deref());
         let bytes_max = MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1);
         message.truncate(message.floor_char_boundary(bytes_max));
 
         Exit {
-            id: ended.id.clone(),
-            code: ended.exit_code,
-            signal: ended.signal,
+            id: exited.id.clone(),
+            code: exited.exit_code,
+            signal: exited.signal,
             reason: reason.into(),
             message,
-            started_ms: ended.started_ms,
-            finished_ms: ended.finished_ms,
+            started_ms: exited.started_ms,
+            finished_ms: exited.finished_ms,
         }
     }
 
@@ -170,12 +172,14 @@ impl PodActor {
             self.seen(name).backoff = Default::default();
         }
 
-        let seen = self.seen(name);
-        seen.stage = Stage::Exited(exit);
-        seen.started = false;
-        seen.ready = false;
-        let waits = seen.backoff.wait_ms > 0;
-        if waits && will_restart && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
+        let observed = self.seen(name);
+        observed.stage = Stage::Exited(exit);
+        observed.started = false;
+        observed.ready = false;
+
+        let is_backing_off = observed.backoff.wait_ms > 0;
+        let is_active = self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none();
+        if is_backing_off && will_restart && is_active {
             let id = identity(self.pod());
             let message =
                 format!("Back-off restarting failed container {name} in pod {}_{}({})", id.name, id.namespace, id.uid);
@@ -193,9 +197,9 @@ impl PodActor {
                 self.blocked = None;
                 let ip = ip.map(PodIps);
                 self.observed.sandbox = Sandbox::Ready { ip: ip.clone() };
-                let host = self.ctx.host_ips();
+                let host_ips = self.ctx.host_ips();
                 self.observed.ip = ip;
-                self.observed.shown_ip = self.observed.ip.clone().or(host);
+                self.observed.shown_ip = self.observed.ip.clone().or(host_ips);
             }
             Event::Sandbox(Err((reason, message))) => {
                 self.sandbox_backoff.attempt_within(now, SETUP_FIRST_MS, SETUP_LONGEST_MS);
@@ -258,18 +262,18 @@ impl PodActor {
         }
     }
 
-    async fn files_written(&mut self, first: bool, result: Result<u64, String>, now: u64) {
+    async fn files_written(&mut self, is_first: bool, result: Result<u64, String>, now: u64) {
         self.refreshing = false;
         let is_stale = std::mem::take(&mut self.refresh_is_stale);
         match result {
             // The sandbox and its files were removed meanwhile. A new sandbox may be waiting for its own.
             _ if is_stale => self.observed.volumes = Volumes::None,
-            _ if self.sandbox.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
+            _ if self.sandbox.is_none() || (is_first && self.observed.volumes != Volumes::Preparing) => {}
             Ok(renew_ms) => {
-                tracing::debug!(first, "wrote the volumes' files");
+                tracing::debug!(first = is_first, "wrote the volumes' files");
                 self.renew_ms = if self.refresh_again { now } else { renew_ms };
                 self.files_backoff = Backoff::default();
-                if first {
+                if is_first {
                     self.observed.volumes = Volumes::Ready;
                 }
             }
@@ -277,8 +281,8 @@ impl PodActor {
                 self.event(None, true, "FailedMount", cause.clone()).await;
                 self.files_backoff.attempt_within(now, SETUP_FIRST_MS, SETUP_LONGEST_MS);
                 let retry_ms = now + self.files_backoff.wait_ms;
-                self.renew_ms = if first { u64::MAX } else { retry_ms };
-                if first {
+                self.renew_ms = if is_first { u64::MAX } else { retry_ms };
+                if is_first {
                     self.observed.volumes = Volumes::Failed { message: cause, retry_ms };
                 }
             }
@@ -286,8 +290,8 @@ impl PodActor {
     }
 
     async fn started(&mut self, name: &str, attempt: u32, result: Result<Started, StartError>, now: u64) {
-        let seen = self.seen(name);
-        if seen.attempt != attempt || !matches!(seen.stage, Stage::Starting) {
+        let observed = self.seen(name);
+        if observed.attempt != attempt || !matches!(observed.stage, Stage::Starting) {
             return;
         }
 
@@ -299,9 +303,9 @@ impl PodActor {
         };
         match result {
             Ok(started) => {
-                seen.image_ref = started.image_ref;
-                seen.image_backoff = Default::default();
-                seen.stage = Stage::Running { started_ms: now, killing: false };
+                observed.image_ref = started.image_ref;
+                observed.image_backoff = Default::default();
+                observed.stage = Stage::Running { started_ms: now, killing: false };
                 self.start_probes(name, Duration::ZERO);
                 if let Some(cause) = started.hook_failure {
                     let grace =
@@ -310,20 +314,20 @@ impl PodActor {
                 }
             }
             Err(StartError::Image { reason, message }) => {
-                seen.image_backoff.attempt(now);
-                let retry_ms = now + seen.image_backoff.wait_ms;
-                seen.stage = waiting(reason, message, retry_ms);
+                observed.image_backoff.attempt(now);
+                let retry_ms = now + observed.image_backoff.wait_ms;
+                observed.stage = waiting(reason, message, retry_ms);
             }
             Err(StartError::Config(message)) => {
-                seen.stage = waiting("CreateContainerConfigError", message, now + CONFIG_RETRY_MS)
+                observed.stage = waiting("CreateContainerConfigError", message, now + CONFIG_RETRY_MS)
             }
             Err(StartError::Unsupported(message)) => {
-                seen.image_backoff.attempt(now);
-                let retry_ms = now + seen.image_backoff.wait_ms;
-                seen.stage = waiting("CreateContainerError", message, retry_ms);
+                observed.image_backoff.attempt(now);
+                let retry_ms = now + observed.image_backoff.wait_ms;
+                observed.stage = waiting("CreateContainerError", message, retry_ms);
             }
             Err(StartError::Run { image_ref, message }) => {
-                seen.image_ref = image_ref;
+                observed.image_ref = image_ref;
                 let exit = Exit {
                     id: container_id(name, attempt),
                     code: 128,
@@ -335,25 +339,25 @@ impl PodActor {
                 };
                 self.ended(name, exit).await;
             }
-            Err(StartError::Cancelled) => seen.stage = Stage::default(),
+            Err(StartError::Cancelled) => observed.stage = Stage::default(),
         }
     }
 
     async fn on_probe(&mut self, name: &str, attempt: u32, update: ProbeUpdate) {
         let is_frozen = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.state().is_frozen());
-        let seen = self.seen(name);
-        if is_frozen || seen.attempt != attempt || !matches!(seen.stage, Stage::Running { .. }) {
+        let observed = self.seen(name);
+        if is_frozen || observed.attempt != attempt || !matches!(observed.stage, Stage::Running { .. }) {
             return;
         }
 
         match update {
             ProbeUpdate::Started => {
                 tracing::debug!(container = name, "the container has started up: no startup probe is pending");
-                seen.started = true;
+                observed.started = true;
             }
             ProbeUpdate::Ready(ready) => {
                 tracing::debug!(container = name, ready, "the container's readiness has changed");
-                seen.ready = ready;
+                observed.ready = ready;
             }
             ProbeUpdate::Failed(kind, cause) => {
                 let message = format!("{} probe failed: {cause}", kind.label());
@@ -369,8 +373,8 @@ impl PodActor {
             ProbeUpdate::RestartRequired(kind, grace) => {
                 let pod_grace = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
                 let grace = grace.unwrap_or_else(|| pod_grace.unwrap_or(30).max(0) as u64);
-                let word = if kind == ProbeKind::Startup { "startup" } else { "liveness" };
-                let message = format!("Container {name} failed {word} probe, will be restarted");
+                let probe_name = if kind == ProbeKind::Startup { "startup" } else { "liveness" };
+                let message = format!("Container {name} failed {probe_name} probe, will be restarted");
                 self.kill(name, grace, Some(RestartReason::Other(message))).await;
             }
         }

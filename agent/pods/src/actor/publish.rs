@@ -21,7 +21,7 @@ use crate::steps::start::{keep_logs, link_log, place_logs};
 use crate::storage::exposed;
 use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
 
-/// The longest time for which a passing status is held back.
+/// The longest time for which a transient status is held back.
 const HOLD_MS: u64 = 1_000;
 
 impl PodActor {
@@ -30,13 +30,13 @@ impl PodActor {
         if self.observed.cleaned {
             return;
         }
-        self.show();
+        self.publish_snapshot();
         if self.skip_status {
             return;
         }
 
-        let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
-        let mut status = status(self.pod(), &self.observed, &situation, &self.reported, now);
+        let downward_context = self.ctx.situation(self.observed.shown_ip.as_ref());
+        let mut status = status(self.pod(), &self.observed, &downward_context, &self.reported, now);
         keep_old_ids(&mut status, &self.reported);
 
         let is_pending = |status: &PodStatus| status.phase.as_deref().is_none_or(|phase| phase == "Pending");
@@ -54,10 +54,10 @@ impl PodActor {
         }
         if has_changed {
             // A fenced pod's status takes part in its lease.
-            let is_passing = lease::request(self.pod()).is_none()
-                && is_passing(self.pod(), &self.observed.sandbox, &self.reported, &status)
+            let is_transient = lease::request(self.pod()).is_none()
+                && is_transient(self.pod(), &self.observed.sandbox, &self.reported, &status)
                 && (self.has_reported || self.report_ms.is_some() || self.reported.phase.is_none());
-            self.report_ms = is_passing.then(|| self.report_ms.unwrap_or(now + HOLD_MS));
+            self.report_ms = is_transient.then(|| self.report_ms.unwrap_or(now + HOLD_MS));
             self.reported = status;
             self.has_reported = false;
         }
@@ -85,44 +85,44 @@ impl PodActor {
 
     /// Shows an adopted pod's logs to collectors. An older release may have started it.
     pub(super) fn publish_logs(&self) {
-        for (name, seen) in &self.observed.containers {
-            if self.paths.log(name, seen.attempt).exists() {
+        for (name, observed) in &self.observed.containers {
+            if self.paths.log(name, observed.attempt).exists() {
                 place_logs(&self.ctx, &self.paths);
-                link_log(&self.ctx, self.pod(), &self.paths, name, seen.attempt);
+                link_log(&self.ctx, self.pod(), &self.paths, name, observed.attempt);
             }
         }
     }
 
-    fn show(&self) {
+    fn publish_snapshot(&self) {
         let spec = self.pod().spec.clone().unwrap_or_default();
-        let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).cloned();
+        let spec_containers = spec.containers.iter().chain(spec.init_containers.iter().flatten()).cloned();
         let ephemeral_containers = spec.ephemeral_containers.iter().flatten().map(ephemeral::container);
 
-        let show = |container: &Container| {
-            let seen = self.observed.containers.get(&container.name).cloned().unwrap_or_default();
-            let started_ms = match &seen.stage {
+        let container_snapshot = |container: &Container| {
+            let observed = self.observed.containers.get(&container.name).cloned().unwrap_or_default();
+            let started_ms = match &observed.stage {
                 Stage::Running { started_ms, .. } => Some(*started_ms),
                 _ => None,
             };
             let is_running = started_ms.is_some();
-            let has_started = is_running || matches!(seen.stage, Stage::Exited(_));
-            let newest = if has_started { Some(seen.attempt) } else { seen.attempt.checked_sub(1) };
+            let has_started = is_running || matches!(observed.stage, Stage::Exited(_));
+            let latest_attempt = if has_started { Some(observed.attempt) } else { observed.attempt.checked_sub(1) };
             let log = |attempt: Option<u32>| attempt.map(|attempt| self.paths.log(&container.name, attempt));
-            let will_restart = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
+            let will_restart = observed.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
                 && self.observed.end.is_none();
 
             ContainerSnapshot {
-                running: is_running.then(|| container_id(&container.name, seen.attempt)),
+                running: is_running.then(|| container_id(&container.name, observed.attempt)),
                 started_ms,
-                log: log(newest),
-                previous: log(newest.and_then(|newest| newest.checked_sub(1))),
+                log: log(latest_attempt),
+                previous: log(latest_attempt.and_then(|latest_attempt| latest_attempt.checked_sub(1))),
                 tty: container.tty.unwrap_or(false),
                 stdin_once: container.stdin_once.unwrap_or(false),
                 is_live: is_running || (will_restart && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };
 
-        let visible = PodSnapshot {
+        let snapshot = PodSnapshot {
             object: self.pod().clone(),
             start_ms: self.observed.start_ms,
             uid: identity(self.pod()).uid,
@@ -131,12 +131,12 @@ impl PodActor {
             is_terminating: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,
             own_network: spec.host_network != Some(true),
-            containers: lasting
+            containers: spec_containers
                 .chain(ephemeral_containers)
-                .map(|container| (container.name.clone(), show(&container)))
+                .map(|container| (container.name.clone(), container_snapshot(&container)))
                 .collect(),
         };
-        self.directory.set(&self.key(), visible);
+        self.directory.set(&self.key(), snapshot);
     }
 
     /// Removes the pod's remaining files and reports it as gone.
@@ -172,7 +172,7 @@ impl PodActor {
 
 /// Whether a status is usually replaced within milliseconds, and no controller waits for it: the first one, before the
 /// pod has an address, or one that only acknowledges the generation of a deletion. Each report costs a durable write.
-fn is_passing(pod: &Pod, sandbox: &Sandbox, before: &PodStatus, status: &PodStatus) -> bool {
+fn is_transient(pod: &Pod, sandbox: &Sandbox, previous: &PodStatus, status: &PodStatus) -> bool {
     let without_generation = |status: &PodStatus| {
         let mut status = PodStatus { observed_generation: None, ..status.clone() };
         for condition in status.conditions.iter_mut().flatten() {
@@ -180,20 +180,20 @@ fn is_passing(pod: &Pod, sandbox: &Sandbox, before: &PodStatus, status: &PodStat
         }
         status
     };
-    (before.phase.is_none() && *sandbox == Sandbox::Creating && status.phase.as_deref() == Some("Pending"))
-        || (pod.metadata.deletion_timestamp.is_some() && without_generation(before) == without_generation(status))
+    (previous.phase.is_none() && *sandbox == Sandbox::Creating && status.phase.as_deref() == Some("Pending"))
+        || (pod.metadata.deletion_timestamp.is_some() && without_generation(previous) == without_generation(status))
 }
 
 /// Keeps the ID `skiff://UID/NAME-ATTEMPT` of a container that an older release started, because clients take a new ID
 /// for a restart.
 fn keep_old_ids(status: &mut PodStatus, reported: &PodStatus) {
-    let before = reported.container_statuses.iter().chain(&reported.init_container_statuses).flatten();
-    for old in before.filter_map(|container| container.container_id.as_ref()) {
-        let Some((uid, id)) = old.trim_start_matches("skiff://").split_once('/') else { continue };
-        let new = Some(format!("skiff://{}", public_id(uid, id)));
+    let previous = reported.container_statuses.iter().chain(&reported.init_container_statuses).flatten();
+    for old_id in previous.filter_map(|container| container.container_id.as_ref()) {
+        let Some((uid, id)) = old_id.trim_start_matches("skiff://").split_once('/') else { continue };
+        let new_id = Some(format!("skiff://{}", public_id(uid, id)));
         let mut statuses = status.container_statuses.iter_mut().chain(&mut status.init_container_statuses).flatten();
-        if let Some(matching) = statuses.find(|container| container.container_id == new) {
-            matching.container_id = Some(old.clone());
+        if let Some(matching) = statuses.find(|container| container.container_id == new_id) {
+            matching.container_id = Some(old_id.clone());
         }
     }
 }
@@ -211,12 +211,12 @@ mod tests {
             ..PodStatus::default()
         };
         let (mut pod, ready, none) = (Pod::default(), Sandbox::Ready { ip: None }, PodStatus::default());
-        assert!(is_passing(&pod, &Sandbox::Creating, &none, &status("Pending", 1)));
-        assert!(!is_passing(&pod, &ready, &none, &status("Pending", 1)));
-        assert!(!is_passing(&pod, &Sandbox::Creating, &status("Running", 1), &status("Pending", 1)));
-        assert!(!is_passing(&pod, &ready, &status("Running", 1), &status("Running", 2)));
+        assert!(is_transient(&pod, &Sandbox::Creating, &none, &status("Pending", 1)));
+        assert!(!is_transient(&pod, &ready, &none, &status("Pending", 1)));
+        assert!(!is_transient(&pod, &Sandbox::Creating, &status("Running", 1), &status("Pending", 1)));
+        assert!(!is_transient(&pod, &ready, &status("Running", 1), &status("Running", 2)));
         pod.metadata.deletion_timestamp = Some(time(0));
-        assert!(is_passing(&pod, &ready, &status("Running", 1), &status("Running", 2)));
-        assert!(!is_passing(&pod, &ready, &status("Running", 1), &status("Failed", 2)));
+        assert!(is_transient(&pod, &ready, &status("Running", 1), &status("Running", 2)));
+        assert!(!is_transient(&pod, &ready, &status("Running", 1), &status("Failed", 2)));
     }
 }

@@ -33,10 +33,10 @@ impl PodActor {
             self.observed.in_force = self.observed.given.clone();
         }
 
-        for (name, seen) in &mut self.observed.containers {
+        for (name, observed) in &mut self.observed.containers {
             // An earlier agent that did not record this did not support resize.
-            if seen.resources.is_none() {
-                seen.resources = self.observed.given.get(name).cloned();
+            if observed.resources.is_none() {
+                observed.resources = self.observed.given.get(name).cloned();
             }
         }
 
@@ -109,22 +109,22 @@ impl PodActor {
 
     /// Applies the allocated resources to each container.
     async fn enforce(&mut self) -> Result<(), String> {
-        self.widen_pod()?;
+        self.raise_pod_limits()?;
         let spec = self.pod().spec.clone().unwrap_or_default();
         let pod_resources_spec = self.observed.given.get(POD).cloned();
 
         let mut result = Ok(());
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
             let container_resources = self.observed.given.get(&container.name).cloned().unwrap_or_default();
-            let Some(seen) = self.observed.containers.get_mut(&container.name) else { continue };
-            if !matches!(seen.stage, Stage::Running { killing: false, .. }) {
+            let Some(observed) = self.observed.containers.get_mut(&container.name) else { continue };
+            if !matches!(observed.stage, Stage::Running { killing: false, .. }) {
                 continue;
             }
 
-            let current = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
+            let current = with_pod_limits(&observed.resources.clone().unwrap_or_default(), observed.inherited.as_ref());
             let allocated = with_pod_limits(&container_resources, pod_resources_spec.as_ref());
             if needs_restart(container, &current, &allocated) {
-                seen.replaced = true;
+                observed.replaced = true;
                 let cause = format!("Container {} resize requires restart", container.name);
                 self.kill(
                     &container.name,
@@ -135,22 +135,22 @@ impl PodActor {
                 continue;
             }
 
-            let id = container_id(&container.name, seen.attempt);
-            let limited =
+            let id = container_id(&container.name, observed.attempt);
+            let limit_result =
                 if current == allocated { Ok(()) } else { self.limit(&container.name, &id, &current, &allocated) };
-            if limited.is_ok() {
-                let seen = self.seen(&container.name);
-                seen.resources = Some(container_resources);
-                seen.inherited = pod_resources_spec.clone();
+            if limit_result.is_ok() {
+                let observed = self.seen(&container.name);
+                observed.resources = Some(container_resources);
+                observed.inherited = pod_resources_spec.clone();
             }
-            result = result.and(limited);
+            result = result.and(limit_result);
         }
         result
     }
 
     /// Raises the pod's limits ahead of its containers': with cgroup v1, a child's CPU quota cannot exceed its
     /// parent's.
-    fn widen_pod(&self) -> Result<(), String> {
+    fn raise_pod_limits(&self) -> Result<(), String> {
         let Some(sandbox) = &self.sandbox else { return Ok(()) };
         let [old, mut new] = [&self.observed.in_force, &self.observed.given]
             .map(|by_container| pod_resources(&with_allocated(self.pod(), by_container)));
@@ -165,25 +165,26 @@ impl PodActor {
     /// Updates a running container's limits.
     fn limit(&self, name: &str, id: &str, current: &Amounts, allocated: &Amounts) -> Result<(), String> {
         let Some(sandbox) = &self.sandbox else { return Err("the pod has no sandbox".into()) };
-        let before = kernel_resources(current);
+        let previous = kernel_resources(current);
         let mut limits = kernel_resources(allocated);
         limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(allocated, self.ctx.config.capacity);
         let used = sandbox.container_stats(id).memory_bytes;
-        check_decrease(&format!("container {name:?}"), before.memory_bytes, limits.memory_bytes, used)?;
+        check_decrease(&format!("container {name:?}"), previous.memory_bytes, limits.memory_bytes, used)?;
         sandbox.resize_container(id, &limits).map_err(|error| error.to_string())
     }
 
     /// Sets the pod's final limits once all running containers are resized. Returns true when the resize is complete.
     fn finish_resize(&mut self) -> Result<bool, String> {
         let allocated = &self.observed.given;
-        let is_done = self.observed.containers.iter().all(|(name, seen)| match &seen.stage {
+        let is_done = self.observed.containers.iter().all(|(name, observed)| match &observed.stage {
             _ if !allocated.contains_key(name) => true,
             Stage::Starting => false,
             Stage::Running { killing, .. } => {
                 !killing
-                    && (seen.resources.as_ref(), seen.inherited.as_ref()) == (allocated.get(name), allocated.get(POD))
+                    && (observed.resources.as_ref(), observed.inherited.as_ref())
+                        == (allocated.get(name), allocated.get(POD))
             }
-            _ => !seen.replaced,
+            _ => !observed.replaced,
         });
         if !is_done {
             return Ok(false);
@@ -202,8 +203,8 @@ impl PodActor {
 }
 
 /// The kernel would kill to reach a memory limit below the usage. Zero is no limit.
-fn check_decrease(subject: &str, before: u64, limit: u64, used: u64) -> Result<(), String> {
-    if limit > 0 && (before == 0 || limit < before) && used >= limit {
+fn check_decrease(subject: &str, previous: u64, limit: u64, used: u64) -> Result<(), String> {
+    if limit > 0 && (previous == 0 || limit < previous) && used >= limit {
         return Err(format!(
             "cannot decrease memory limits: attempting to set {subject} memory limit ({limit}) below current usage ({used})"
         ));

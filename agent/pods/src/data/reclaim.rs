@@ -26,40 +26,40 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Processes removals until the agent stops.
 pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut desired = ctx.desired.clone();
-    let mut done = BTreeSet::new();
+    let mut reclaimed = BTreeSet::new();
     loop {
         let state = desired.borrow_and_update().clone();
-        let mut waits = false;
+        let mut should_retry = false;
         let mut result = Ok(());
         for volume in state.removals.values() {
             let uid = volume.metadata.uid.clone().unwrap_or_default();
-            if done.contains(&uid) {
+            if reclaimed.contains(&uid) {
                 continue;
             }
 
             let span = tracing::error_span!("reclaim", volume = volume.metadata.name);
             if is_used(volume, &directory) {
                 span.in_scope(|| tracing::debug!("keeping the deleted volume's data: a pod still uses it"));
-                waits = true;
+                should_retry = true;
                 continue;
             }
             if let Err(error) = remove(&ctx, volume).instrument(span).await {
                 result = result.and(Err(error));
-                waits = true;
+                should_retry = true;
                 continue;
             }
 
-            done.insert(uid.clone());
+            reclaimed.insert(uid.clone());
             let name = volume.metadata.name.clone().unwrap_or_default();
             let _ = ctx.reports.send(Report::VolumeGone { name, uid }).await;
         }
         tasks::report(result);
 
-        let is_known = |uid: &String| state.removals.values().any(|volume| volume.metadata.uid.as_ref() == Some(uid));
-        done.retain(is_known);
+        let is_pending = |uid: &String| state.removals.values().any(|volume| volume.metadata.uid.as_ref() == Some(uid));
+        reclaimed.retain(is_pending);
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return Ok(()) },
-            () = tokio::time::sleep(RETRY), if waits => {}
+            () = tokio::time::sleep(RETRY), if should_retry => {}
         }
     }
 }
@@ -78,12 +78,12 @@ async fn remove(ctx: &Arc<Context>, volume: &PersistentVolume) -> anyhow::Result
     let Some(volume) = MovedVolume::of(volume) else { return Ok(()) };
     let ctx = ctx.clone();
 
-    let deleting = tokio::task::spawn_blocking(move || {
+    let deletion = tokio::task::spawn_blocking(move || {
         let deleted =
             LocalVolumes::new(&ctx.config.volumes_dir).delete(&volume.directory, || discard(&ctx.config, &volume));
         deleted.with_context(|| format!("cannot remove the data of the deleted volume {}", volume.directory))
     });
-    log_if_slow("the deletion of the volume's files", deleting).await?
+    log_if_slow("the deletion of the volume's files", deletion).await?
 }
 
 /// Moves the data to the trash, or deletes it if that is disabled or the disk has no room for one more directory.

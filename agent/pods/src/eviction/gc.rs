@@ -52,8 +52,11 @@ pub fn remove_images(
         if is_enough() {
             return GcOutcome::Enough;
         }
-        let next = unneeded_images(images, &desired()).into_iter().find(|image| tried.insert(image.id.clone()));
+
+        let next = unneeded_images(images, &desired()).into_iter().find(|image| !tried.contains(&image.id));
         let Some(image) = next else { return GcOutcome::NothingLeft };
+        tried.insert(image.id.clone());
+
         let name = image.names.first().or(image.repo_digests.first()).cloned().unwrap_or_else(|| image.id.to_string());
         match images.discard(&image.id) {
             Ok(freed) if freed.busy => return GcOutcome::Busy,
@@ -76,8 +79,8 @@ fn unneeded_images(images: &ImageStore, desired: &DesiredState) -> Vec<ImageReco
 
 /// The IDs of the images that the node's pods name.
 pub fn needed(images: &ImageStore, desired: &DesiredState) -> BTreeSet<Digest> {
-    let named: BTreeSet<String> = desired.pods.values().flat_map(|pod| named_images(pod)).collect();
-    named.iter().filter_map(|name| Some(images.resolve(name)?.id)).collect()
+    let names: BTreeSet<String> = desired.pods.values().flat_map(|pod| named_images(pod)).collect();
+    names.iter().filter_map(|name| Some(images.resolve(name)?.id)).collect()
 }
 
 /// The images that a pod may still run or mount.
@@ -86,11 +89,11 @@ fn named_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed"))) else {
         return Vec::new();
     };
-    let lasting =
+    let container_images =
         spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|container| container.image.clone());
-    let debugging = spec.ephemeral_containers.iter().flatten().map(|container| container.image.clone());
-    let mounted = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.clone());
-    lasting.chain(debugging).chain(mounted).flatten().collect()
+    let ephemeral_images = spec.ephemeral_containers.iter().flatten().map(|container| container.image.clone());
+    let volume_images = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.clone());
+    container_images.chain(ephemeral_images).chain(volume_images).flatten().collect()
 }
 
 /// Whether the file system of the data directory has crossed a hard or a soft threshold.

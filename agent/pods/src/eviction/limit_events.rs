@@ -23,18 +23,18 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
     let mut denied_forks = BTreeMap::new();
     loop {
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
-        let before = std::mem::take(&mut denied_forks);
+        let previous_forks = std::mem::take(&mut denied_forks);
         for (_, pod) in directory.all() {
             for (name, container) in &pod.containers {
                 let (Some(sandbox), Some(id)) = (&pod.sandbox, &container.running) else { continue };
                 let key = (pod.uid.clone(), id.clone());
                 let forks = sandbox.denied_forks(id);
-                if forks > before.get(&key).copied().unwrap_or(0) {
+                if forks > previous_forks.get(&key).copied().unwrap_or(0) {
                     report_pid_limit(&ctx, &pod.object).instrument(logging::span(&pod.object)).await;
                 }
                 denied_forks.insert(key, forks);
 
-                if container.log.as_ref().is_some_and(|log| floods(log, ctx.config.bounds.log_files)) {
+                if container.log.as_ref().is_some_and(|log| is_flooding(log, ctx.config.bounds.log_files)) {
                     let message = format!("Container {name} logs so much that only its most recent output is retained");
                     ctx.event(&pod.object, Some(name), true, "LogFlood", message)
                         .instrument(logging::span(&pod.object))
@@ -47,15 +47,15 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
 }
 
 pub async fn report_pid_limit(ctx: &Context, pod: &Pod) {
-    let most = ctx.config.pod_pids_max;
+    let pids_max = ctx.config.pod_pids_max;
     let message = format!(
-        "The pod reached its limit of {most} processes and threads; exited ones count until their parent reaps them"
+        "The pod reached its limit of {pids_max} processes and threads; exited ones count until their parent reaps them"
     );
     ctx.event(pod, None, true, "ProcessLimit", message).await;
 }
 
 /// Whether even the oldest log file was created recently.
-fn floods(log: &Path, files: u32) -> bool {
+fn is_flooding(log: &Path, files: u32) -> bool {
     let oldest = std::fs::metadata(format!("{}.{}", log.display(), files.saturating_sub(1)));
     let created = oldest.and_then(|file| file.created().or_else(|_| file.modified()));
     created.is_ok_and(|created| created.elapsed().is_ok_and(|span| span < LOG_SPAN_MIN))

@@ -34,44 +34,52 @@ const RETRY_DELAY_MS: u64 = 10_000;
 /// Retry delay after image GC freed too little, as in the kubelet.
 const GC_RETRY_MS: u64 = 300_000;
 
+/// An evicted pod that has not terminated yet.
+struct PendingEviction {
+    key: Key,
+    uid: String,
+    /// The deadline for waiting on it, without the grace period.
+    until_ms: u64,
+}
+
 struct PressureMonitor {
     ctx: Arc<Context>,
     directory: PodDirectory,
     transitions: Transitions,
     timers: ShortageTimers,
     /// The hard thresholds, and the soft ones past their grace period.
-    in_force: Thresholds,
+    active_thresholds: Thresholds,
     /// The grace period for the next eviction.
     grace_seconds: u64,
-    /// The pod being evicted, and the deadline for waiting on it.
-    evicting: Option<(Key, String, u64)>,
+    /// The pod being evicted.
+    evicting: Option<PendingEviction>,
     /// The UIDs of the evicted pods that still have a sandbox. Evicting one again would free nothing.
     evicted: BTreeSet<String>,
     /// Since when a pull has blocked image GC.
     busy_since_ms: Option<u64>,
     retry_at_ms: u64,
-    collect_from_ms: u64,
+    next_image_gc_ms: u64,
 }
 
 /// Runs until the agent stops.
 pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
-    let mut watcher = PressureMonitor {
+    let mut monitor = PressureMonitor {
         ctx,
         directory,
         transitions: Transitions::default(),
         timers: ShortageTimers::default(),
-        in_force: Thresholds::none(),
+        active_thresholds: Thresholds::none(),
         grace_seconds: EVICTED_GRACE_SECONDS,
         evicting: None,
         evicted: BTreeSet::new(),
         busy_since_ms: None,
         retry_at_ms: 0,
-        collect_from_ms: 0,
+        next_image_gc_ms: 0,
     };
     loop {
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
         // The monitor keeps its state after a panic, or it would evict a second pod while the first terminates.
-        tasks::report(catch_panic("pressure", "", watcher.poll()).await);
+        tasks::report(catch_panic("pressure", "", monitor.poll()).await);
     }
 }
 
@@ -79,39 +87,39 @@ impl PressureMonitor {
     async fn poll(&mut self) {
         let observe = self.observer();
         let now = now_ms();
-        let mut observed = observe();
-        if self.release_kept_logs(&observed).await {
-            observed = observe();
+        let mut readings = observe();
+        if self.release_kept_logs(&readings).await {
+            readings = observe();
         }
 
-        let pressure = self.update_thresholds(&observed, now);
-        let mut short = self.in_force.shortages(&observed);
+        let pressure = self.update_thresholds(&readings, now);
+        let mut shortages = self.active_thresholds.shortages(&readings);
         self.report_conditions(pressure).await;
 
         // Until the desired state is synced, unused images cannot be identified as an alternative to eviction.
-        let is_known = self.ctx.now().synced;
-        short.retain(|shortage| is_known || !shortage.signal.resource().is_disk());
+        let is_synced = self.ctx.now().synced;
+        shortages.retain(|shortage| is_synced || !shortage.signal.resource().is_disk());
         // Image GC can take minutes, which is too long under memory pressure.
-        if is_known && short.iter().all(|shortage| shortage.signal != Signal::Memory) {
-            self.collect_images(&observed, now).await;
+        if is_synced && shortages.iter().all(|shortage| shortage.signal != Signal::Memory) {
+            self.collect_images(&readings, now).await;
         }
 
         if self.retry_at_ms > now || self.is_evicting(now) {
             return;
         }
-        for shortage in &short {
-            if self.reclaim(shortage, observed.has_separate_image_fs, now).await {
+        for shortage in &shortages {
+            if self.reclaim(shortage, readings.has_separate_image_fs, now).await {
                 return;
             }
         }
-        if !short.is_empty() {
+        if !shortages.is_empty() {
             self.retry_at_ms = now + RETRY_DELAY_MS;
         }
     }
 
     /// Deletes kept logs before a shortage of their disk becomes a condition. Returns whether there were any.
-    async fn release_kept_logs(&self, observed: &SignalReadings) -> bool {
-        if !gc::lacks_node_disk(&self.ctx.config.pressure, observed) {
+    async fn release_kept_logs(&self, readings: &SignalReadings) -> bool {
+        if !gc::lacks_node_disk(&self.ctx.config.pressure, readings) {
             return false;
         }
 
@@ -125,27 +133,32 @@ impl PressureMonitor {
     }
 
     /// Updates the active thresholds, and returns the node's conditions.
-    fn update_thresholds(&mut self, observed: &SignalReadings, now: u64) -> Pressure {
+    fn update_thresholds(&mut self, readings: &SignalReadings, now: u64) -> Pressure {
         let config = &self.ctx.config.pressure;
         let hard = &config.eviction_hard;
         let soft = &config.eviction_soft;
-        let urgent = hard.shortages(observed);
-        let mild = soft.thresholds.shortages(observed);
-        let due = self.timers.update(&mild, &soft.periods, now);
-        self.in_force = hard.and(&soft.thresholds, |signal| due.contains(&signal));
-        self.grace_seconds = EVICTED_GRACE_SECONDS.max(if urgent.is_empty() { soft.pod_grace_seconds } else { 0 });
+        let hard_shortages = hard.shortages(readings);
+        let soft_shortages = soft.thresholds.shortages(readings);
+        let overdue_signals = self.timers.update(&soft_shortages, &soft.periods, now);
+        self.active_thresholds = hard.and(&soft.thresholds, |signal| overdue_signals.contains(&signal));
+        self.grace_seconds =
+            EVICTED_GRACE_SECONDS.max(if hard_shortages.is_empty() { soft.pod_grace_seconds } else { 0 });
 
         // Shorten an eviction's grace period if the pressure has become urgent.
-        self.ctx.strain.send_if_modified(|strain| {
-            let Some(slow) = strain.evicted.as_mut().filter(|eviction| eviction.grace_seconds > self.grace_seconds)
+        self.ctx.strain.send_if_modified(|state| {
+            let Some(eviction) = state.evicted.as_mut().filter(|eviction| eviction.grace_seconds > self.grace_seconds)
             else {
                 return false;
             };
-            slow.grace_seconds = self.grace_seconds;
+            eviction.grace_seconds = self.grace_seconds;
             true
         });
 
-        self.transitions.update(&[urgent, mild].concat(), now, config.transition_period.as_millis() as u64)
+        self.transitions.update(
+            &[hard_shortages, soft_shortages].concat(),
+            now,
+            config.transition_period.as_millis() as u64,
+        )
     }
 
     fn observer(&self) -> impl Fn() -> SignalReadings + Send + 'static {
@@ -161,12 +174,12 @@ impl PressureMonitor {
             return;
         }
 
-        self.ctx.strain.send_modify(|strain| strain.pressure = pressure);
+        self.ctx.strain.send_modify(|state| state.pressure = pressure);
         let _ = self.ctx.reports.send(Report::Pressure(pressure)).await;
 
-        for (old, is) in before.conditions().into_iter().zip(pressure.conditions()) {
-            if old.holds != is.holds {
-                let reason = is.reason.replacen("Kubelet", "Node", 1);
+        for (old, new) in before.conditions().into_iter().zip(pressure.conditions()) {
+            if old.holds != new.holds {
+                let reason = new.reason.replacen("Kubelet", "Node", 1);
                 let message = format!("Node {} status is now: {reason}", self.ctx.config.node_name);
                 tracing::warn!("{message}");
                 self.ctx.node_event(false, &reason, message).await;
@@ -175,17 +188,17 @@ impl PressureMonitor {
     }
 
     /// Removes unused images before disk usage triggers eviction.
-    async fn collect_images(&mut self, observed: &SignalReadings, now: u64) {
+    async fn collect_images(&mut self, readings: &SignalReadings, now: u64) {
         let gc = self.ctx.config.pressure.image_gc;
-        let Some(disk) = observed.amounts.get(&Signal::ImageFs).filter(|disk| gc.is_due(**disk)) else { return };
-        if self.collect_from_ms > now {
+        let Some(disk) = readings.amounts.get(&Signal::ImageFs).filter(|disk| gc.is_due(**disk)) else { return };
+        if self.next_image_gc_ms > now {
             return;
         }
 
         let is_enough =
-            move |now: &SignalReadings| now.amounts.get(&Signal::ImageFs).is_none_or(|disk| gc.is_done(*disk));
+            move |latest: &SignalReadings| latest.amounts.get(&Signal::ImageFs).is_none_or(|disk| gc.is_done(*disk));
         if self.remove_images(is_enough).await == GcOutcome::NothingLeft {
-            self.collect_from_ms = now + GC_RETRY_MS;
+            self.next_image_gc_ms = now + GC_RETRY_MS;
             let message = format!(
                 "the image file system is {}% full and no unused image remains: check what else uses that disk",
                 used_percent(*disk)
@@ -206,28 +219,28 @@ impl PressureMonitor {
 
     /// Whether the last evicted pod is still terminating and may yet free resources.
     fn is_evicting(&mut self, now: u64) -> bool {
-        let still = self.evicting.take().filter(|((namespace, name), uid, until_ms)| {
+        self.evicting = self.evicting.take().filter(|PendingEviction { key: (namespace, name), uid, until_ms }| {
             let pod = self.directory.get(namespace, name).filter(|pod| pod.uid == *uid && !pod.is_torn_down);
             pod.is_some() && now < until_ms.saturating_add(self.grace_seconds.saturating_mul(1000))
         });
-        self.evicting = still;
+
         self.evicting.is_some()
     }
 
     /// Reclaims a resource. Returns false if nothing can be done.
     async fn reclaim(&mut self, shortage: &Shortage, has_separate_image_fs: bool, now: u64) -> bool {
         let signal = shortage.signal;
-        let is_of_images = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
+        let is_image_fs = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
         if signal.resource().is_disk()
-            && self.collect_garbage(shortage, is_of_images || !has_separate_image_fs, now).await
+            && self.collect_garbage(shortage, is_image_fs || !has_separate_image_fs, now).await
         {
             return true;
         }
 
-        let short = self.in_force.shortages(&self.observer()());
-        let Some(shortage) = short.into_iter().find(|shortage| shortage.signal == signal) else { return true };
+        let shortages = self.active_thresholds.shortages(&self.observer()());
+        let Some(shortage) = shortages.into_iter().find(|shortage| shortage.signal == signal) else { return true };
         // Eviction frees nothing on a file system that pods do not write to.
-        !(has_separate_image_fs && is_of_images) && self.evict(&shortage, now).await
+        !(has_separate_image_fs && is_image_fs) && self.evict(&shortage, now).await
     }
 
     /// Removes unused logs and images. Returns true if the caller should wait for a pull to finish.
@@ -245,17 +258,18 @@ impl PressureMonitor {
         let directory = self.directory.clone();
         let _ = tokio::task::spawn_blocking(move || gc::remove_logs(&ctx.config, &directory)).await;
 
-        let in_force = self.in_force.clone();
-        let is_enough =
-            move |now: &SignalReadings| in_force.shortages(now).iter().all(|shortage| shortage.signal != signal);
+        let active_thresholds = self.active_thresholds.clone();
+        let is_enough = move |latest: &SignalReadings| {
+            active_thresholds.shortages(latest).iter().all(|shortage| shortage.signal != signal)
+        };
         if !with_images || self.remove_images(is_enough).await != GcOutcome::Busy {
             self.busy_since_ms = None;
             return false;
         }
 
-        let since = *self.busy_since_ms.get_or_insert(now);
+        let busy_since_ms = *self.busy_since_ms.get_or_insert(now);
         // Wait for the pull as long as at least half the threshold is free.
-        shortage.available > shortage.threshold / 2 || now < since + PULL_WAIT_MS
+        shortage.available > shortage.threshold / 2 || now < busy_since_ms + PULL_WAIT_MS
     }
 
     /// Evicts the top-ranked pod. Returns false if there is no candidate.
@@ -281,9 +295,10 @@ impl PressureMonitor {
         tracing::debug!(pod = %format_args!("{}/{}", pod.key.0, pod.key.1), "selected for eviction: {message}");
         self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
         crate::metrics::EVICTIONS.add(&[("eviction_signal", shortage.signal.name())], 1);
-        self.evicting = Some((pod.key, pod.uid.clone(), now + EVICTION_WAIT_MS));
+
+        self.evicting = Some(PendingEviction { key: pod.key, uid: pod.uid.clone(), until_ms: now + EVICTION_WAIT_MS });
         let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
-        self.ctx.strain.send_modify(|strain| strain.evicted = Some(eviction));
+        self.ctx.strain.send_modify(|state| state.evicted = Some(eviction));
         true
     }
 

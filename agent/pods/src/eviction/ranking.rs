@@ -34,7 +34,7 @@ pub struct ContainerUsage {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionRank {
     /// Usage exceeds the request.
-    exceeds: bool,
+    exceeds_request: bool,
     priority: Reverse<i32>,
     /// Usage minus the request.
     excess: i128,
@@ -43,9 +43,9 @@ struct EvictionRank {
 impl EvictionRank {
     fn of(pod: &Candidate, resource: Resource) -> EvictionRank {
         // PIDs cannot be requested.
-        let exceeds = resource != Resource::Pids && pod.used > pod.requested;
+        let exceeds_request = resource != Resource::Pids && pod.used > pod.requested;
         let excess = i128::from(pod.used) - i128::from(pod.requested);
-        EvictionRank { exceeds, priority: Reverse(pod.priority), excess }
+        EvictionRank { exceeds_request, priority: Reverse(pod.priority), excess }
     }
 }
 
@@ -53,9 +53,9 @@ impl EvictionRank {
 /// shortfall are skipped.
 pub fn select_victim(candidates: Vec<Candidate>, shortage: &Shortage) -> Option<Candidate> {
     let resource = shortage.signal.resource();
-    let missing = shortage.threshold.saturating_sub(shortage.available);
-    let helps = |pod: &Candidate| !resource.is_disk() || pod.used >= missing / 10;
-    candidates.into_iter().filter(helps).max_by_key(|pod| EvictionRank::of(pod, resource))
+    let shortfall = shortage.threshold.saturating_sub(shortage.available);
+    let frees_enough = |pod: &Candidate| !resource.is_disk() || pod.used >= shortfall / 10;
+    candidates.into_iter().filter(frees_enough).max_by_key(|pod| EvictionRank::of(pod, resource))
 }
 
 /// The eviction message, in the kubelet's wording.

@@ -21,18 +21,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn run(ctx: &Context, directory: &PodDirectory, [ordinary, critical]: [Duration; 2]) -> usize {
     ctx.node_event(false, "Shutdown", "The node is shutting down; terminating its pods".into()).await;
 
-    let left = |with_critical: bool| {
-        let counts = |pod: &PodSnapshot| !pod.is_torn_down && (with_critical || !is_critical(&pod.object));
-        directory.all().iter().filter(|(_, pod)| counts(pod)).count()
+    let count_running = |with_critical: bool| {
+        let is_awaited = |pod: &PodSnapshot| !pod.is_torn_down && (with_critical || !is_critical(&pod.object));
+        directory.all().iter().filter(|(_, pod)| is_awaited(pod)).count()
     };
 
     for (with_critical, grace) in [(false, ordinary), (true, critical)] {
         ctx.strain
-            .send_modify(|strain| strain.shutdown = Some(Shutdown { with_critical, grace_seconds: grace.as_secs() }));
-        let started = Instant::now();
-        while left(with_critical) > 0 && started.elapsed() < grace.saturating_add(KILL_TIMEOUT) {
+            .send_modify(|state| state.shutdown = Some(Shutdown { with_critical, grace_seconds: grace.as_secs() }));
+        let started_at = Instant::now();
+        while count_running(with_critical) > 0 && started_at.elapsed() < grace.saturating_add(KILL_TIMEOUT) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    left(true)
+    count_running(true)
 }

@@ -63,15 +63,15 @@ fn measure_usage(
     paths: &PodPaths,
     resource: Resource,
 ) -> (u64, BTreeMap<String, u64>) {
-    let of_disk = |part: fn(DiskUsage) -> u64| {
+    let disk_usage = |metric: fn(DiskUsage) -> u64| {
         let spec = pod.object.spec.as_ref();
         let volumes =
             spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten()).map(|volume| volume.name.as_str());
         let usage = StorageUsage::measure(volumes, sandbox, paths);
         let deleted = deleted_but_open(&sandbox.cgroup().pids(), &paths.dir);
         (
-            part(usage.total()) + part(deleted),
-            usage.containers.into_iter().map(|(name, usage)| (name, part(usage))).collect(),
+            metric(usage.total()) + metric(deleted),
+            usage.containers.into_iter().map(|(name, usage)| (name, metric(usage))).collect(),
         )
     };
 
@@ -82,8 +82,8 @@ fn measure_usage(
             });
             (sandbox.stats().working_set_bytes, running.collect())
         }
-        Resource::Storage => of_disk(|usage| usage.bytes),
-        Resource::Inodes => (of_disk(|usage| usage.inodes).0, BTreeMap::new()),
+        Resource::Storage => disk_usage(|usage| usage.bytes),
+        Resource::Inodes => (disk_usage(|usage| usage.inodes).0, BTreeMap::new()),
         Resource::Pids => (sandbox.stats().pids, BTreeMap::new()),
     }
 }

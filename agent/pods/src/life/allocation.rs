@@ -61,7 +61,7 @@ impl Rank {
 struct PendingResize {
     uid: String,
     rank: Rank,
-    wanted: Requests,
+    target: Requests,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -78,13 +78,13 @@ const CPU: (&str, Amount) = ("cpu", |requests| requests.cpu_millis);
 const MEMORY: (&str, Amount) = ("memory", |requests| requests.memory_bytes);
 
 impl AllocationLedger {
-    /// Checks whether a pod's allocation may change to `requested`. Decreases always fit. Messages match the kubelet's.
-    fn check(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+    /// Checks whether a pod's allocation may change to `target`. Decreases always fit. Messages match the kubelet's.
+    fn check(&self, uid: &str, target: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
         let reject = |reason: &str, message: String| Err(ResizeRejection { reason: reason.into(), message });
         let capacity = Requests { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
 
         for (name, amount_of) in [MEMORY, CPU] {
-            let requested = amount_of(wanted);
+            let requested = amount_of(target);
             let capacity = amount_of(&capacity);
             if requested > capacity {
                 let detail =
@@ -97,7 +97,7 @@ impl AllocationLedger {
         for (name, amount_of) in [CPU, MEMORY] {
             let others = self.allocated.iter().filter(|(other, _)| *other != uid);
             let used = others.map(|(_, requests)| amount_of(requests)).fold(0, i64::saturating_add);
-            let requested = amount_of(wanted);
+            let requested = amount_of(target);
             let capacity = amount_of(&capacity);
             if requested > amount_of(&allocated) && requested.saturating_add(used) > capacity {
                 let detail = format!(
@@ -111,25 +111,27 @@ impl AllocationLedger {
     }
 
     /// Like [`AllocationLedger::check`], after the pending resizes ahead of this pod's have taken their share.
-    fn check_in_turn(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
-        self.check(uid, wanted, node)?;
+    fn check_in_turn(&self, uid: &str, target: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+        self.check(uid, target, node)?;
 
-        let mut future = self.clone();
+        let mut projected = self.clone();
         for ahead in self.pending.iter().take_while(|resize| resize.uid != uid) {
-            if future.check(&ahead.uid, &ahead.wanted, node).is_ok() {
-                future.record(&ahead.uid, Some(ahead.wanted));
+            if projected.check(&ahead.uid, &ahead.target, node).is_ok() {
+                projected.record(&ahead.uid, Some(ahead.target));
             }
         }
-        future.check(uid, wanted, node)
+        projected.check(uid, target, node)
     }
 
     /// Adds or updates a pending resize. Returns true if the queue changed.
-    fn enqueue(&mut self, uid: &str, rank: Rank, wanted: Requests) -> bool {
-        if let Some(known) = self.pending.iter_mut().find(|resize| resize.uid == uid) {
-            return std::mem::replace(&mut known.wanted, wanted) != wanted;
+    fn enqueue(&mut self, uid: &str, rank: Rank, target: Requests) -> bool {
+        if let Some(existing) = self.pending.iter_mut().find(|resize| resize.uid == uid) {
+            let has_changed = existing.target != target;
+            existing.target = target;
+            return has_changed;
         }
 
-        self.pending.push(PendingResize { uid: uid.to_owned(), rank, wanted });
+        self.pending.push(PendingResize { uid: uid.to_owned(), rank, target });
         self.pending.sort_by_key(|resize| Reverse(resize.rank));
         true
     }
@@ -140,14 +142,14 @@ impl AllocationLedger {
     }
 
     /// Records a pod's allocation. Returns true if any resource decreased.
-    fn record(&mut self, uid: &str, now: Option<Requests>) -> bool {
-        let before = match now {
-            Some(now) => self.allocated.insert(uid.to_owned(), now),
+    fn record(&mut self, uid: &str, allocation: Option<Requests>) -> bool {
+        let previous = match allocation {
+            Some(allocation) => self.allocated.insert(uid.to_owned(), allocation),
             None => self.allocated.remove(uid),
         };
-        let before = before.unwrap_or_default();
-        let now = now.unwrap_or_default();
-        before.cpu_millis > now.cpu_millis || before.memory_bytes > now.memory_bytes
+        let previous = previous.unwrap_or_default();
+        let allocation = allocation.unwrap_or_default();
+        previous.cpu_millis > allocation.cpu_millis || previous.memory_bytes > allocation.memory_bytes
     }
 }
 
@@ -170,17 +172,17 @@ impl PodAllocation {
     }
 
     /// Changes the allocation if the resources are free, and otherwise queues the request.
-    pub fn change(&mut self, wanted: Requests, rank: Rank, node: NodeCapacity) -> Result<(), ResizeRejection> {
+    pub fn change(&mut self, target: Requests, rank: Rank, node: NodeCapacity) -> Result<(), ResizeRejection> {
         // Only later releases should wake the caller.
         self.freed.mark_unchanged();
 
         let mut result = Ok(());
         self.ledger.send_if_modified(|ledger| {
-            let is_new = ledger.enqueue(&self.uid, rank, wanted);
-            result = ledger.check_in_turn(&self.uid, &wanted, node);
+            let is_new = ledger.enqueue(&self.uid, rank, target);
+            result = ledger.check_in_turn(&self.uid, &target, node);
             if result.is_ok() {
                 ledger.dequeue(&self.uid);
-                ledger.record(&self.uid, Some(wanted));
+                ledger.record(&self.uid, Some(target));
             }
             is_new || result.is_ok()
         });

@@ -40,9 +40,9 @@ impl Backoff {
 
     /// Records an attempt with custom delay limits.
     pub fn attempt_within(&mut self, now_ms: u64, first_ms: u64, longest_ms: u64) {
-        let is_quiet = self.attempt_ms == 0 || now_ms.saturating_sub(self.attempt_ms) >= RESET_AFTER_MS;
+        let should_reset = self.attempt_ms == 0 || now_ms.saturating_sub(self.attempt_ms) >= RESET_AFTER_MS;
         let doubled = self.wait_ms.saturating_mul(2).min(longest_ms);
-        self.wait_ms = if is_quiet || self.wait_ms == 0 { first_ms } else { doubled };
+        self.wait_ms = if should_reset || self.wait_ms == 0 { first_ms } else { doubled };
         self.attempt_ms = now_ms;
     }
 }

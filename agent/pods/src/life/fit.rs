@@ -45,11 +45,11 @@ impl Footprint {
             footprint.requests.remove(&mapping.resource_name);
         }
 
-        let lasting = pod.spec.iter().flat_map(|spec| {
+        let long_running = pod.spec.iter().flat_map(|spec| {
             let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
             spec.containers.iter().chain(sidecars)
         });
-        for port in lasting.flat_map(|container| container.ports.iter().flatten()) {
+        for port in long_running.flat_map(|container| container.ports.iter().flatten()) {
             let Some(number @ 1..) = port.host_port else { continue };
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
             let ip = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
@@ -122,15 +122,15 @@ fn rejection(
     pod: &Pod,
     footprint: &Footprint,
     others: &[&Footprint],
-    offer: &NodeAllocatable<'_>,
+    node_allocatable: &NodeAllocatable<'_>,
 ) -> Option<PodOutcome> {
-    let end = |reason: &str, detail: &str| {
+    let reject = |reason: &str, detail: &str| {
         Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
 
     if pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os")).is_some_and(|os| os != "linux") {
         let detail = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return end("PodOSSelectorNodeLabelDoesNotMatch", detail);
+        return reject("PodOSSelectorNodeLabelDoesNotMatch", detail);
     }
 
     let names = BUILTIN_RESOURCES
@@ -139,7 +139,8 @@ fn rejection(
     // A kubelet evicts others for a critical pod. Here it overcommits the node, and node-pressure eviction handles a
     // real shortage.
     for name in names.filter(|_| !is_critical(pod)) {
-        let (Some(requested @ 1..), Some(capacity)) = (footprint.requests.get(name).copied(), offer.allocatable(name))
+        let (Some(requested @ 1..), Some(capacity)) =
+            (footprint.requests.get(name).copied(), node_allocatable.allocatable(name))
         else {
             continue;
         };
@@ -148,15 +149,18 @@ fn rejection(
             let detail = format!(
                 "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
             );
-            return end(&format!("OutOf{name}"), &detail);
+            return reject(&format!("OutOf{name}"), &detail);
         }
     }
 
-    if offer.node.is_some_and(|node| !matches(pod, node)) {
-        return end("NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector");
+    if node_allocatable.node.is_some_and(|node| !matches(pod, node)) {
+        return reject(
+            "NodeAffinity",
+            "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector",
+        );
     }
     if others.iter().any(|other| footprint.shares_a_port(other)) {
-        return end(
+        return reject(
             "NodePorts",
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports",
         );
@@ -183,24 +187,29 @@ impl Occupant {
     }
 
     /// Registers the pod if it fits, or returns the rejection.
-    pub fn admit(&self, pod: &Pod, offer: &NodeAllocatable<'_>, desired: &DesiredState) -> Option<PodOutcome> {
+    pub fn admit(
+        &self,
+        pod: &Pod,
+        node_allocatable: &NodeAllocatable<'_>,
+        desired: &DesiredState,
+    ) -> Option<PodOutcome> {
         let footprint = Footprint::of(pod);
         let mut footprints = self.footprints();
 
         // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be
         // stopping.
-        let exists = |uid: &str, other: &Footprint| {
+        let is_counted = |uid: &str, other: &Footprint| {
             let listed = desired.pods.get(&other.key).filter(|listed| listed.metadata.uid.as_deref() == Some(uid));
             let phase = listed.map(|listed| listed.status.as_ref().and_then(|status| status.phase.as_deref()));
             phase.map_or(!desired.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
         };
-        let others = footprints.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
+        let others = footprints.iter().filter(|(uid, other)| **uid != self.uid && is_counted(uid, other));
 
-        let end = rejection(pod, &footprint, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
-        if end.is_none() {
+        let outcome = rejection(pod, &footprint, &others.map(|(_, other)| other).collect::<Vec<_>>(), node_allocatable);
+        if outcome.is_none() {
             footprints.insert(self.uid.clone(), footprint);
         }
-        end
+        outcome
     }
 
     /// Registers a pod that was admitted earlier, or records its resize.

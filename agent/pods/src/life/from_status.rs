@@ -16,30 +16,32 @@ pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {
     }
 
     let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
-    let ms = |time: Option<&Time>| time.map_or(now_ms, |time| (time.0.as_millisecond().max(0) as u64).min(now_ms));
+    let to_ms = |time: Option<&Time>| time.map_or(now_ms, |time| (time.0.as_millisecond().max(0) as u64).min(now_ms));
     let mut has_recovered = false;
     for reported in lists.into_iter().flatten().flatten() {
         let Some(state) = reported.state.as_ref().filter(|state| state.running.is_some() || state.terminated.is_some())
         else {
             continue;
         };
-        let seen = observed.containers.entry(reported.name.clone()).or_default();
+        let container = observed.containers.entry(reported.name.clone()).or_default();
         let attempt = reported.restart_count.max(0) as u32;
-        if seen.attempt > attempt || !matches!(seen.stage, Stage::Waiting { .. }) {
+        if container.attempt > attempt || !matches!(container.stage, Stage::Waiting { .. }) {
             continue;
         }
 
-        let ended = state.terminated.as_ref();
-        seen.stage = Stage::Exited(Exit {
+        let terminated = state.terminated.as_ref();
+        container.stage = Stage::Exited(Exit {
             id: container_id(&reported.name, attempt),
-            code: ended.map_or(137, |ended| ended.exit_code),
-            reason: ended.and_then(|ended| ended.reason.clone()).unwrap_or_else(|| "ContainerStatusUnknown".into()),
-            started_ms: ms(ended.and_then(|ended| ended.started_at.as_ref())),
-            finished_ms: ms(ended.and_then(|ended| ended.finished_at.as_ref())),
+            code: terminated.map_or(137, |terminated| terminated.exit_code),
+            reason: terminated
+                .and_then(|terminated| terminated.reason.clone())
+                .unwrap_or_else(|| "ContainerStatusUnknown".into()),
+            started_ms: to_ms(terminated.and_then(|terminated| terminated.started_at.as_ref())),
+            finished_ms: to_ms(terminated.and_then(|terminated| terminated.finished_at.as_ref())),
             ..Exit::default()
         });
-        seen.attempt = attempt;
-        seen.restarts = attempt;
+        container.attempt = attempt;
+        container.restarts = attempt;
         has_recovered = true;
     }
 

@@ -104,8 +104,12 @@ impl LeaseHolder {
     /// The desired lease state, and the deadline if the lease is valid. Both use one snapshot, because validity depends
     /// on having seen all moves.
     fn snapshot(&mut self) -> (LeaseIntent, Option<u64>) {
-        let (desired, lease) = (self.desired.borrow_and_update().clone(), *self.lease.borrow_and_update());
-        (intent(&desired, &self.id), lease.is_valid(desired.revision, boottime_ms()).then_some(lease.until_ms))
+        let desired = self.desired.borrow_and_update().clone();
+        let lease = *self.lease.borrow_and_update();
+
+        let intent = intent(&desired, &self.id);
+        let deadline_ms = lease.is_valid(desired.revision, boottime_ms()).then_some(lease.until_ms);
+        (intent, deadline_ms)
     }
 
     async fn changed(&mut self) {
@@ -149,7 +153,8 @@ impl LeaseHolder {
             sandbox.watch().wait_for(|state| state.synced || state.gone).await.is_ok_and(|state| state.lease.is_none());
 
         // The state and deadline last sent to the helper.
-        let mut sent = (LeaseIntent::Unknown, 0);
+        let mut sent_intent = LeaseIntent::Unknown;
+        let mut sent_deadline_ms = 0;
         loop {
             let (intent, deadline_ms) = self.snapshot();
             // An older helper kills where it should freeze, and its lease cannot be released and armed again. Its pod
@@ -157,16 +162,16 @@ impl LeaseHolder {
             let intent =
                 if is_old_helper && matches!(intent, LeaseIntent::Hold { .. }) { LeaseIntent::Release } else { intent };
 
-            let is_new = intent != sent.0;
-            let is_armed = sandbox.state().lease.map_or(sent.0 != LeaseIntent::Release, |lease| lease.armed);
-            let is_due = |deadline_ms: u64| is_new || deadline_ms >= sent.1 + RENEWAL_STEP_MS;
+            let is_new = intent != sent_intent;
+            let is_armed = sandbox.state().lease.map_or(sent_intent != LeaseIntent::Release, |lease| lease.armed);
+            let is_due = |deadline_ms: u64| is_new || deadline_ms >= sent_deadline_ms + RENEWAL_STEP_MS;
             let result = match (&intent, deadline_ms) {
                 (LeaseIntent::Release, _) if is_new => sandbox.release_lease().await,
-                (LeaseIntent::Hold { freeze, .. }, Some(at_ms)) if is_due(at_ms) => {
-                    sandbox.set_lease(at_ms, *freeze).await
+                (LeaseIntent::Hold { freeze, .. }, Some(until_ms)) if is_due(until_ms) => {
+                    sandbox.set_lease(until_ms, *freeze).await
                 }
-                (LeaseIntent::Expire, at_ms) if is_armed && is_due(at_ms.unwrap_or(0)) => {
-                    sandbox.set_lease(at_ms.unwrap_or(0), false).await
+                (LeaseIntent::Expire, until_ms) if is_armed && is_due(until_ms.unwrap_or(0)) => {
+                    sandbox.set_lease(until_ms.unwrap_or(0), false).await
                 }
                 _ => {
                     self.changed().await;
@@ -189,7 +194,8 @@ impl LeaseHolder {
                     continue;
                 }
             }
-            sent = (intent, deadline_ms.unwrap_or(0));
+            sent_intent = intent;
+            sent_deadline_ms = deadline_ms.unwrap_or(0);
         }
     }
 }

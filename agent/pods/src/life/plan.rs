@@ -66,7 +66,7 @@ pub struct Plan {
 
 impl Plan {
     fn wake(&mut self, at_ms: u64) {
-        self.wake_ms = Some(self.wake_ms.map_or(at_ms, |have| have.min(at_ms)));
+        self.wake_ms = Some(self.wake_ms.map_or(at_ms, |scheduled_ms| scheduled_ms.min(at_ms)));
     }
 
     /// Returns true if `at_ms` has passed, and otherwise schedules a wakeup.
@@ -78,7 +78,7 @@ impl Plan {
     }
 
     /// The same for a retry. One that is further away than any backoff dates from before the clock was set back.
-    fn due(&mut self, at_ms: u64, now_ms: u64) -> bool {
+    fn is_retry_due(&mut self, at_ms: u64, now_ms: u64) -> bool {
         at_ms.saturating_sub(now_ms) > crate::life::backoff::RESET_AFTER_MS || self.has_reached(at_ms, now_ms)
     }
 }
@@ -125,10 +125,11 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
     match &observed.sandbox {
         // Volumes are provisioned after the pod is scheduled, and normally appear quickly.
         Sandbox::None
-            if desired.lacks_volumes && !plan.due(observed.start_ms.saturating_add(VOLUMES_WAIT_MS), now_ms) => {}
+            if desired.lacks_volumes
+                && !plan.is_retry_due(observed.start_ms.saturating_add(VOLUMES_WAIT_MS), now_ms) => {}
         Sandbox::None => plan.actions.push(Action::CreateSandbox),
         Sandbox::Failed { retry_ms, .. } => {
-            if plan.due(*retry_ms, now_ms) {
+            if plan.is_retry_due(*retry_ms, now_ms) {
                 plan.actions.push(Action::CreateSandbox);
             }
         }
@@ -137,7 +138,7 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
         Sandbox::Ready { .. } => match &observed.volumes {
             Volumes::None => plan.actions.push(Action::PrepareVolumes),
             Volumes::Failed { retry_ms, .. } => {
-                if plan.due(*retry_ms, now_ms) {
+                if plan.is_retry_due(*retry_ms, now_ms) {
                     plan.actions.push(Action::PrepareVolumes);
                 }
             }
@@ -153,66 +154,70 @@ pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Pla
 
 /// Handles `RestartAllContainers`: kills running containers without grace period or hooks, then restarts all.
 fn restart_all(plan: &mut Plan, observed: &ObservedPod, at_ms: u64, now_ms: u64) {
-    let active = observed.containers.iter().filter(|(_, seen)| seen.active());
+    let active = observed.containers.iter().filter(|(_, state)| state.active());
     plan.actions.extend(active.map(|(name, _)| Action::Kill { name: name.clone(), grace_seconds: 0 }));
-    if plan.actions.is_empty() && plan.due(at_ms, now_ms) {
+    if plan.actions.is_empty() && plan.is_retry_due(at_ms, now_ms) {
         plan.actions.push(Action::StartOver);
     }
 }
 
 /// Whether all init containers have succeeded or, for sidecars, started.
 pub fn initialized(spec: &PodSpec, observed: &ObservedPod) -> bool {
-    spec.init_containers.iter().flatten().all(|container| {
-        let Some(seen) = observed.containers.get(&container.name) else { return false };
+    let is_done = |container: &Container| {
+        let Some(state) = observed.containers.get(&container.name) else { return false };
         if is_sidecar(container) {
-            return seen.started;
+            return state.started;
         }
-        seen.exit().is_some_and(|exit| exit.code == 0)
-    }) || main_started(spec, observed)
+        state.exit().is_some_and(|exit| exit.code == 0)
+    };
+
+    spec.init_containers.iter().flatten().all(is_done) || has_main_container_started(spec, observed)
 }
 
 /// Whether a main container has run in this sandbox. Initialization is then complete, regardless of the sidecars.
-fn main_started(spec: &PodSpec, observed: &ObservedPod) -> bool {
+fn has_main_container_started(spec: &PodSpec, observed: &ObservedPod) -> bool {
     spec.containers.iter().any(|container| {
         observed
             .containers
             .get(&container.name)
-            .is_some_and(|seen| !seen.left_behind && !matches!(&seen.stage, Stage::Waiting { .. }))
+            .is_some_and(|state| !state.left_behind && !matches!(&state.stage, Stage::Waiting { .. }))
     })
 }
 
 /// The earliest start time of the next instance, if one is due.
-fn next_start(seen: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Option<u64> {
-    match &seen.stage {
+fn next_start(state: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Option<u64> {
+    match &state.stage {
         Stage::Waiting { retry_ms, .. } => Some(*retry_ms),
-        Stage::Exited(_) if seen.replaced => Some(0),
-        Stage::Exited(exit) if restarts(exit.code) => Some(seen.backoff.earliest_ms(exit.finished_ms)),
+        Stage::Exited(_) if state.replaced => Some(0),
+        Stage::Exited(exit) if restarts(exit.code) => Some(state.backoff.earliest_ms(exit.finished_ms)),
         _ => None,
     }
 }
 
 fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod, now_ms: u64) {
-    let unseen = ContainerObserved::default();
-    let seen = |container: &Container| observed.containers.get(&container.name).unwrap_or(&unseen);
+    let not_observed = ContainerObserved::default();
+    let state_of = |container: &Container| observed.containers.get(&container.name).unwrap_or(&not_observed);
     let start = |plan: &mut Plan, name: &str| {
-        let state = observed.containers.get(name).unwrap_or(&unseen);
+        let state = observed.containers.get(name).unwrap_or(&not_observed);
         if let Stage::Waiting { reason, since_ms, .. } = &state.stage
             && reason == "ErrImagePull"
-            && plan.due(since_ms + PULL_ERROR_SHOWN_MS, now_ms)
+            && plan.is_retry_due(since_ms + PULL_ERROR_SHOWN_MS, now_ms)
         {
             plan.actions.push(Action::NotePullBackOff { name: name.to_owned() });
         }
 
-        match (requested_restart(pod, name, state.restarts).filter(|_| restarts(spec, name, 0)), &state.stage) {
+        let restart_request = requested_restart(pod, name, state.restarts).filter(|_| restarts(spec, name, 0));
+        match (restart_request, &state.stage) {
             (Some(grace_seconds), Stage::Running { killing: false, .. }) => {
                 return plan.actions.push(Action::Replace { name: name.to_owned(), grace_seconds });
             }
             (Some(_), Stage::Exited(_)) => return plan.actions.push(Action::Start { name: name.to_owned() }),
             _ => {}
         }
-        if let Some(at_ms) =
-            next_start(state, |code| restarts(spec, name, code) && !stays_exited(pod, name, code, state.restarts))
-            && plan.due(at_ms, now_ms)
+
+        let will_restart = |code| restarts(spec, name, code) && !stays_exited(pod, name, code, state.restarts);
+        if let Some(at_ms) = next_start(state, will_restart)
+            && plan.is_retry_due(at_ms, now_ms)
         {
             plan.actions.push(Action::Start { name: name.to_owned() });
         }
@@ -223,9 +228,9 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
         start(plan, &container.name);
     }
 
-    let has_main_started = main_started(spec, observed);
+    let has_main_started = has_main_container_started(spec, observed);
     for container in spec.init_containers.iter().flatten() {
-        let state = seen(container);
+        let state = state_of(container);
         if is_sidecar(container) {
             replace_if_changed(plan, spec, container, state);
             start(plan, &container.name);
@@ -241,7 +246,7 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
             Some(exit) if exit.code == 0 => continue,
             Some(exit) if !restarts(spec, &container.name, exit.code) => {
                 let message = format!("init container {} exited with code {}", container.name, exit.code);
-                end(plan, observed, PodOutcome { failed: true, reason: String::new(), message });
+                mark_terminal(plan, observed, PodOutcome { failed: true, reason: String::new(), message });
                 return;
             }
             _ => {}
@@ -251,7 +256,7 @@ fn containers(plan: &mut Plan, pod: &Pod, spec: &PodSpec, observed: &ObservedPod
     }
 
     for container in &spec.containers {
-        replace_if_changed(plan, spec, container, seen(container));
+        replace_if_changed(plan, spec, container, state_of(container));
         start(plan, &container.name);
     }
     finish_if_done(plan, spec, observed);
@@ -268,18 +273,18 @@ fn replace_if_changed(plan: &mut Plan, spec: &PodSpec, container: &Container, st
 /// Marks the pod as terminal if all main containers have exited and will not restart.
 fn finish_if_done(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod) {
     let code = |container: &Container| {
-        let seen = observed.containers.get(&container.name).filter(|seen| !seen.replaced)?;
-        seen.exit().map(|exit| exit.code).filter(|code| !restarts(spec, &container.name, *code))
+        let state = observed.containers.get(&container.name).filter(|state| !state.replaced)?;
+        state.exit().map(|exit| exit.code).filter(|code| !restarts(spec, &container.name, *code))
     };
     if let Some(codes) = spec.containers.iter().map(code).collect::<Option<Vec<i32>>>() {
         let has_failed = codes.iter().any(|code| *code != 0);
-        end(plan, observed, PodOutcome { failed: has_failed, reason: String::new(), message: String::new() });
+        mark_terminal(plan, observed, PodOutcome { failed: has_failed, reason: String::new(), message: String::new() });
     }
 }
 
-fn end(plan: &mut Plan, observed: &ObservedPod, end: PodOutcome) {
+fn mark_terminal(plan: &mut Plan, observed: &ObservedPod, outcome: PodOutcome) {
     if observed.end.is_none() {
-        plan.actions.push(Action::End(end));
+        plan.actions.push(Action::End(outcome));
     }
 }
 
@@ -290,15 +295,15 @@ pub fn grace_seconds(pod: &Pod) -> u64 {
     deletion.or(spec).unwrap_or(30).max(0) as u64
 }
 
-fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &ObservedPod, deleted: bool) {
+fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &ObservedPod, is_deleted: bool) {
     let is_evicted = observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
     let grace_seconds = match observed.grace_seconds_max {
-        Some(most) => grace_seconds(desired.pod).min(most),
+        Some(max_seconds) => grace_seconds(desired.pod).min(max_seconds),
         None if is_evicted => EVICTED_GRACE_SECONDS,
         None => grace_seconds(desired.pod),
     };
 
-    let active = |name: &&String| observed.containers.get(*name).is_some_and(ContainerObserved::active);
+    let is_active = |name: &&String| observed.containers.get(*name).is_some_and(ContainerObserved::active);
     let kill = |plan: &mut Plan, name: &String| {
         plan.actions.push(Action::Kill { name: name.clone(), grace_seconds });
     };
@@ -307,12 +312,12 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
     let main = spec.containers.iter().chain(init().filter(|container| !is_sidecar(container)));
 
     let mut is_waiting = false;
-    for name in main.map(|container| &container.name).chain(ephemeral).filter(active) {
+    for name in main.map(|container| &container.name).chain(ephemeral).filter(is_active) {
         is_waiting = true;
         kill(plan, name);
     }
     let mut sidecars = init().rev().filter(|container| is_sidecar(container)).map(|container| &container.name);
-    if !is_waiting && let Some(name) = sidecars.find(active) {
+    if !is_waiting && let Some(name) = sidecars.find(is_active) {
         is_waiting = true;
         kill(plan, name);
     }
@@ -328,7 +333,7 @@ fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &Obs
         }
         Sandbox::Creating | Sandbox::TearingDown => return,
     }
-    if deleted && !matches!(observed.volumes, Volumes::Preparing) {
+    if is_deleted && !matches!(observed.volumes, Volumes::Preparing) {
         plan.actions.push(Action::Clean);
     }
 }

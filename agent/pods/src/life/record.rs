@@ -32,13 +32,13 @@ impl PodRecord {
         private::dir(dir)?;
         // Two files take turns, because creating and deleting one for each save costs several times more. Neither is
         // truncated or renamed over the other, which would make ext4 flush it. JSON allows the padding.
-        let spare = dir.join("record.json.new");
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&spare)?;
+        let spare_path = dir.join("record.json.new");
+        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&spare_path)?;
         let mut text = skiff_json::to_vec(self)?;
         text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
         file.write_all(&text)?;
-        renameat2(AT_FDCWD, &spare, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE)
-            .or_else(|_| fs::rename(spare, dir.join(FILE)))
+        renameat2(AT_FDCWD, &spare_path, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE)
+            .or_else(|_| fs::rename(spare_path, dir.join(FILE)))
     }
 
     /// The record in a pod's directory, if there is a readable one.

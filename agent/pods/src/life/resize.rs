@@ -24,10 +24,11 @@ pub fn requested_resources(pod: &Pod) -> ByContainer {
 
 /// Whether the spec matches the allocation.
 pub fn is_allocated(pod: &Pod, allocated: &ByContainer) -> bool {
-    let nothing = ResourceRequirements::default();
+    let no_resources = ResourceRequirements::default();
     allocated.get(POD) == pod_level(pod)
-        && containers(pod)
-            .all(|container| allocated.get(&container.name) == Some(container.resources.as_ref().unwrap_or(&nothing)))
+        && containers(pod).all(|container| {
+            allocated.get(&container.name) == Some(container.resources.as_ref().unwrap_or(&no_resources))
+        })
 }
 
 /// The pod with its resources replaced by the allocation.

@@ -24,14 +24,14 @@ pub fn is_sidecar(container: &Container) -> bool {
 
 /// Whether a container restarts after this exit code.
 pub fn restarts(spec: &PodSpec, name: &str, code: i32) -> bool {
-    next(spec, name, code) != RestartAction::Nothing
+    restart_action(spec, name, code) != RestartAction::Nothing
 }
 
 /// When all containers may restart, if an exit triggered `RestartAllContainers`. The usual backoff applies.
 pub fn restart_all_at_ms(spec: &PodSpec, observed: &ObservedPod) -> Option<u64> {
-    let triggers = observed.containers.iter().filter(|(_, seen)| !seen.replaced).filter_map(|(name, seen)| {
-        let exit = seen.exit().filter(|exit| next(spec, name, exit.code) == RestartAction::RestartAll)?;
-        Some(seen.backoff.earliest_ms(exit.finished_ms))
+    let triggers = observed.containers.iter().filter(|(_, state)| !state.replaced).filter_map(|(name, state)| {
+        let exit = state.exit().filter(|exit| restart_action(spec, name, exit.code) == RestartAction::RestartAll)?;
+        Some(state.backoff.earliest_ms(exit.finished_ms))
     });
     triggers.max()
 }
@@ -39,19 +39,19 @@ pub fn restart_all_at_ms(spec: &PodSpec, observed: &ObservedPod) -> Option<u64> 
 /// Resets exited containers that must run again, after a restart rule or in a new sandbox.
 pub fn start_over(spec: &PodSpec, observed: &mut ObservedPod, now_ms: u64) {
     let is_restarting_all = restart_all_at_ms(spec, observed).is_some();
-    for (container, init) in non_ephemeral(spec) {
-        let Some(seen) = observed.containers.get_mut(&container.name) else { continue };
-        let Some(exit) = seen.exit().cloned() else { continue };
-        let next = next(spec, &container.name, exit.code);
-        if next == RestartAction::RestartAll {
-            seen.backoff.attempt(now_ms);
+    for (container, is_init) in non_ephemeral(spec) {
+        let Some(state) = observed.containers.get_mut(&container.name) else { continue };
+        let Some(exit) = state.exit().cloned() else { continue };
+        let action = restart_action(spec, &container.name, exit.code);
+        if action == RestartAction::RestartAll {
+            state.backoff.attempt(now_ms);
         }
-        seen.left_behind = !(is_restarting_all || init || next == RestartAction::Restart);
-        if !seen.left_behind {
-            seen.last = Some(exit);
-            seen.attempt += 1;
-            seen.restarts += 1;
-            seen.stage = Stage::default();
+        state.left_behind = !(is_restarting_all || is_init || action == RestartAction::Restart);
+        if !state.left_behind {
+            state.last = Some(exit);
+            state.attempt += 1;
+            state.restarts += 1;
+            state.stage = Stage::default();
         }
     }
 }
@@ -62,16 +62,16 @@ fn non_ephemeral(spec: &PodSpec) -> impl Iterator<Item = (&Container, bool)> {
     init.chain(spec.containers.iter().map(|container| (container, false)))
 }
 
-fn next(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
-    let Some((container, init)) = non_ephemeral(spec).find(|(container, _)| container.name == name) else {
+fn restart_action(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
+    let Some((container, is_init)) = non_ephemeral(spec).find(|(container, _)| container.name == name) else {
         return RestartAction::Nothing;
     };
 
-    let rule = container.restart_policy_rules.iter().flatten().find(|rule| fits(rule, code));
+    let rule = container.restart_policy_rules.iter().flatten().find(|rule| matches_exit_code(rule, code));
     let policy = container.restart_policy.as_deref().or(spec.restart_policy.as_deref());
     match (rule.map(|rule| rule.action.as_str()), policy) {
         (Some("RestartAllContainers"), _) => RestartAction::RestartAll,
-        _ if init && code == 0 && !is_sidecar(container) => RestartAction::Nothing,
+        _ if is_init && code == 0 && !is_sidecar(container) => RestartAction::Nothing,
         (Some("Restart"), _) => RestartAction::Restart,
         (_, Some("Never")) => RestartAction::Nothing,
         (_, Some("OnFailure")) if code == 0 => RestartAction::Nothing,
@@ -79,7 +79,7 @@ fn next(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
     }
 }
 
-fn fits(rule: &ContainerRestartRule, code: i32) -> bool {
+fn matches_exit_code(rule: &ContainerRestartRule, code: i32) -> bool {
     let Some(codes) = &rule.exit_codes else { return false };
     let is_listed = codes.values.iter().flatten().any(|value| *value == code);
     codes.operator == if is_listed { "In" } else { "NotIn" }
@@ -103,7 +103,7 @@ mod tests {
             let spec =
                 json!({"restartPolicy": pod, list: [{"name": "c", "restartPolicy": own, "restartPolicyRules": rules}]});
             let typed = skiff_json::from_value(spec.clone()).unwrap();
-            assert_eq!([0, 1, 2].map(|code| next(&typed, "c", code)), expect, "{spec}");
+            assert_eq!([0, 1, 2].map(|code| restart_action(&typed, "c", code)), expect, "{spec}");
         };
         let (main, init, never) = ("containers", "initContainers", Some("Never"));
         check(main, "Always", None, &[], [Restart; 3]);

@@ -46,33 +46,36 @@ pub fn time(ms: u64) -> Time {
     Time(Timestamp::from_second((ms / 1000) as i64).unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
-/// Computes the full status. `before` is the last reported one.
+/// Computes the full status. `previous` is the last reported one.
 pub fn status(
     pod: &Pod,
     observed: &ObservedPod,
-    situation: &DownwardContext,
-    before: &PodStatus,
+    downward_context: &DownwardContext,
+    previous: &PodStatus,
     now_ms: u64,
 ) -> PodStatus {
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     let id = identity(pod);
-    let unseen = ContainerObserved::default();
-    let ready_to_start = matches!(observed.sandbox, Sandbox::Ready { .. });
-    let init_done = initialized(spec, observed);
+    let not_observed = ContainerObserved::default();
+    let is_ready_to_start = matches!(observed.sandbox, Sandbox::Ready { .. });
+    let is_initialized = initialized(spec, observed);
 
     // In a pod with init containers, the kubelet reports `PodInitializing` for every container that is not yet created.
     let has_init = spec.init_containers.iter().flatten().next().is_some();
-    let list = |containers: &[Container], init: bool| -> Vec<ContainerStatus> {
+    let list = |containers: &[Container], is_init: bool| -> Vec<ContainerStatus> {
         let status_of = |container: &Container| {
-            let seen = observed.containers.get(&container.name).unwrap_or(&unseen);
+            let container_observed = observed.containers.get(&container.name).unwrap_or(&not_observed);
             let will_restart = |code: i32| {
                 restarts(spec, &container.name, code)
-                    && !stays_exited(pod, &container.name, code, seen.restarts)
+                    && !stays_exited(pod, &container.name, code, container_observed.restarts)
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };
-            with_allocation(container_status(&id, container, seen, &will_restart, has_init, init), observed)
+            with_allocation(
+                container_status(&id, container, container_observed, &will_restart, has_init, is_init),
+                observed,
+            )
         };
         containers.iter().map(status_of).collect()
     };
@@ -82,10 +85,10 @@ pub fn status(
     let phase = phase(spec, observed, pod, &containers);
     let mut status = PodStatus {
         phase: Some(phase.to_owned()),
-        host_ip: situation.host_ips.first().cloned(),
-        host_ips: Some(situation.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
-        pod_ip: situation.pod_ips.first().cloned(),
-        pod_ips: Some(situation.pod_ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect())
+        host_ip: downward_context.host_ips.first().cloned(),
+        host_ips: Some(downward_context.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
+        pod_ip: downward_context.pod_ips.first().cloned(),
+        pod_ips: Some(downward_context.pod_ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect())
             .filter(|ips: &Vec<PodIP>| !ips.is_empty()),
         start_time: Some(time(observed.start_ms)),
         qos_class: Some(qos_class(pod).to_owned()),
@@ -98,9 +101,9 @@ pub fn status(
         status.message = Some(end.message.clone()).filter(|message| !message.is_empty() && status.reason.is_some());
     }
 
-    let is_over = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
-    let conditions = Conditions { pod, before, now_ms, over: is_over, phase };
-    let mut pod_conditions = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
+    let is_terminal = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
+    let conditions = Conditions { pod, previous, now_ms, is_terminal, phase };
+    let mut pod_conditions = conditions.all(spec, is_ready_to_start, is_initialized, &init_containers, &containers);
     pod_conditions.extend(conditions.resize(&observed.resize));
     pod_conditions.extend(conditions.restarting(restart_all_at_ms(spec, observed).is_some()));
     pod_conditions.extend(conditions.lease_condition(observed.lease.as_deref()));
@@ -139,10 +142,10 @@ fn pod_resources(
         if is_allocated(pod, by_container) { Cow::Borrowed(pod) } else { Cow::Owned(with_allocated(pod, by_container)) }
     };
 
-    let in_force = pod_with(&observed.in_force);
+    let applied = pod_with(&observed.in_force);
     let resources = ResourceRequirements {
-        requests: non_empty(pod_requests(&in_force)),
-        limits: non_empty(pod_limits(&in_force)),
+        requests: non_empty(pod_requests(&applied)),
+        limits: non_empty(pod_limits(&applied)),
         claims: None,
     };
     (non_empty(pod_requests(&pod_with(&observed.given))), Some(resources))
@@ -152,8 +155,9 @@ fn pod_resources(
 fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &ObservedPod) -> Option<Vec<ContainerStatus>> {
     let has_init = spec.init_containers.iter().flatten().next().is_some();
     let statuses = spec.ephemeral_containers.iter().flatten().map(|container| {
-        let seen = observed.containers.get(&container.name).cloned().unwrap_or_default();
-        let status = container_status(id, &ephemeral::container(container), &seen, &|_| false, has_init, false);
+        let container_observed = observed.containers.get(&container.name).cloned().unwrap_or_default();
+        let status =
+            container_status(id, &ephemeral::container(container), &container_observed, &|_| false, has_init, false);
         ContainerStatus { ready: false, started: None, ..status }
     });
     Some(statuses.collect()).filter(|statuses: &Vec<_>| !statuses.is_empty())
@@ -161,16 +165,16 @@ fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &ObservedPod) 
 
 fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[ContainerStatus]) -> &'static str {
     // Controllers replace a `Failed` pod, so delay that phase until its containers have stopped.
-    let lingers = observed.disruption.is_some() && observed.containers.values().any(ContainerObserved::active);
-    if let Some(end) = observed.end.as_ref().filter(|_| !lingers) {
+    let is_still_stopping =
+        observed.disruption.is_some() && observed.containers.values().any(ContainerObserved::active);
+    if let Some(end) = observed.end.as_ref().filter(|_| !is_still_stopping) {
         return if end.failed { "Failed" } else { "Succeeded" };
     }
 
-    let have_all_ended = spec
-        .containers
-        .iter()
-        .all(|container| observed.containers.get(&container.name).is_some_and(|seen| seen.exit().is_some()));
-    if have_all_ended
+    let have_all_exited = spec.containers.iter().all(|container| {
+        observed.containers.get(&container.name).is_some_and(|container_observed| container_observed.exit().is_some())
+    });
+    if have_all_exited
         && pod.metadata.deletion_timestamp.is_some()
         && matches!(observed.sandbox, Sandbox::None | Sandbox::TearingDown)
     {
@@ -192,39 +196,41 @@ fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[Contai
 fn container_status(
     id: &PodIdentity,
     container: &Container,
-    seen: &ContainerObserved,
+    observed: &ContainerObserved,
     will_restart: &dyn Fn(i32) -> bool,
     has_init: bool,
-    init: bool,
+    is_init: bool,
 ) -> ContainerStatus {
     let uid = &id.uid;
     // During backoff, the last state is the latest exit.
-    let backs_off = seen.exit().filter(|exit| will_restart(exit.code) && seen.backoff.wait_ms > 0);
-    let state = match (backs_off, &seen.stage) {
-        (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, seen.backoff.wait_ms)),
+    let crash_loop_exit = observed.exit().filter(|exit| will_restart(exit.code) && observed.backoff.wait_ms > 0);
+    let state = match (crash_loop_exit, &observed.stage) {
+        (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, observed.backoff.wait_ms)),
         (None, stage) => container_state(uid, stage, has_init),
     };
 
-    let running = matches!(seen.stage, Stage::Running { .. });
-    let has_run = running || seen.exit().is_some() || seen.last.is_some();
-    let attempt_id = format!("skiff://{}", public_id(uid, &container_id(&container.name, seen.attempt)));
+    let is_running = matches!(observed.stage, Stage::Running { .. });
+    let has_run = is_running || observed.exit().is_some() || observed.last.is_some();
+    let attempt_id = format!("skiff://{}", public_id(uid, &container_id(&container.name, observed.attempt)));
     // A regular init container is ready only after it succeeds.
-    let is_ordinary_init = init && !is_sidecar(container);
-    let is_completed_init = is_ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
-    let resources = seen.resources.as_ref().or(container.resources.as_ref()).filter(|_| running);
+    let is_ordinary_init = is_init && !is_sidecar(container);
+    let is_completed_init = is_ordinary_init && observed.exit().is_some_and(|exit| exit.code == 0);
+    let resources = observed.resources.as_ref().or(container.resources.as_ref()).filter(|_| is_running);
 
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        image_id: seen.image_ref.clone(),
+        image_id: observed.image_ref.clone(),
         container_id: has_run.then_some(attempt_id),
-        ready: is_completed_init || (running && seen.ready && !is_ordinary_init),
-        started: Some(running && seen.started),
-        restart_count: seen.restarts as i32,
+        ready: is_completed_init || (is_running && observed.ready && !is_ordinary_init),
+        started: Some(is_running && observed.started),
+        restart_count: observed.restarts as i32,
         state: Some(state),
-        last_state: Some(backs_off.or(seen.last.as_ref()).map(|exit| terminated_state(uid, exit)).unwrap_or_default()),
+        last_state: Some(
+            crash_loop_exit.or(observed.last.as_ref()).map(|exit| terminated_state(uid, exit)).unwrap_or_default(),
+        ),
         resources: resources.cloned(),
-        allocated_resources: resources.and_then(|wanted| wanted.requests.clone()),
+        allocated_resources: resources.and_then(|requirements| requirements.requests.clone()),
         volume_mounts: Some(container.volume_mounts.iter().flatten().map(mount_status).collect())
             .filter(|list: &Vec<_>| !list.is_empty()),
         ..ContainerStatus::default()
@@ -255,25 +261,25 @@ fn waiting(reason: &str, message: &str) -> ContainerState {
 }
 
 fn back_off(id: &PodIdentity, container: &Container, wait_ms: u64) -> String {
-    let wait = short(std::time::Duration::from_millis(wait_ms));
+    let wait = format_wait(std::time::Duration::from_millis(wait_ms));
     let pod = format!("{}_{}({})", id.name, id.namespace, id.uid);
     format!("back-off {wait} restarting failed container={} pod={pod}", container.name)
 }
 
 fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
     let read_only = mount.read_only.filter(|read_only| *read_only);
-    let recursive = matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
+    let is_recursive = matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
     VolumeMountStatus {
         name: mount.name.clone(),
         mount_path: mount.mount_path.clone(),
         read_only,
-        recursive_read_only: read_only.map(|_| if recursive { "Enabled" } else { "Disabled" }.to_owned()),
+        recursive_read_only: read_only.map(|_| if is_recursive { "Enabled" } else { "Disabled" }.to_owned()),
         ..VolumeMountStatus::default()
     }
 }
 
 /// `10s`, `1m20s`.
-fn short(wait: std::time::Duration) -> String {
+fn format_wait(wait: std::time::Duration) -> String {
     match (wait.as_secs() / 60, wait.as_secs() % 60) {
         (0, seconds) => format!("{seconds}s"),
         (minutes, seconds) => format!("{minutes}m{seconds}s"),
@@ -281,7 +287,7 @@ fn short(wait: std::time::Duration) -> String {
 }
 
 fn terminated_state(uid: &str, exit: &Exit) -> ContainerState {
-    let ended = ContainerStateTerminated {
+    let terminated = ContainerStateTerminated {
         container_id: Some(format!("skiff://{}", public_id(uid, &exit.id))),
         exit_code: exit.code,
         signal: Some(exit.signal).filter(|signal| *signal != 0),
@@ -290,14 +296,14 @@ fn terminated_state(uid: &str, exit: &Exit) -> ContainerState {
         started_at: Some(time(exit.started_ms)),
         finished_at: Some(time(exit.finished_ms)),
     };
-    ContainerState { terminated: Some(ended), ..ContainerState::default() }
+    ContainerState { terminated: Some(terminated), ..ContainerState::default() }
 }
 
 struct Conditions<'a> {
     pod: &'a Pod,
-    before: &'a PodStatus,
+    previous: &'a PodStatus,
     now_ms: u64,
-    over: bool,
+    is_terminal: bool,
     phase: &'static str,
 }
 
@@ -305,9 +311,9 @@ impl Conditions<'_> {
     fn all(
         &self,
         spec: &PodSpec,
-        ready_to_start: bool,
-        init_done: bool,
-        init: &[ContainerStatus],
+        is_ready_to_start: bool,
+        is_initialized: bool,
+        init_statuses: &[ContainerStatus],
         containers: &[ContainerStatus],
     ) -> Vec<PodCondition> {
         let unready: Vec<&str> =
@@ -317,32 +323,34 @@ impl Conditions<'_> {
             .iter()
             .flatten()
             .filter(|container| is_sidecar(container))
-            .filter(|container| init.iter().any(|status| status.name == container.name && !status.ready))
+            .filter(|container| init_statuses.iter().any(|status| status.name == container.name && !status.ready))
             .map(|container| container.name.as_str())
             .collect();
         let unready: Vec<&str> = sidecars.into_iter().chain(unready).collect();
 
-        let gates: Vec<&str> = spec
+        let unmet_gates: Vec<&str> = spec
             .readiness_gates
             .iter()
             .flatten()
             .map(|gate| gate.condition_type.as_str())
-            .filter(|gate| !self.others().any(|condition| condition.type_ == *gate && condition.status == "True"))
+            .filter(|gate| {
+                !self.foreign_conditions().any(|condition| condition.type_ == *gate && condition.status == "True")
+            })
             .collect();
 
-        let containers_ready = match (self.over, unready.is_empty()) {
-            (true, _) => Err(self.over_reason()),
+        let containers_ready = match (self.is_terminal, unready.is_empty()) {
+            (true, _) => Err(self.terminal_reason()),
             (false, true) => Ok(()),
             (false, false) => {
                 Err(("ContainersNotReady", format!("containers with unready status: [{}]", unready.join(" "))))
             }
         };
-        let ready = match (&containers_ready, gates.is_empty()) {
+        let ready = match (&containers_ready, unmet_gates.is_empty()) {
             (Err(cause), _) => Err(cause.clone()),
             (Ok(()), true) => Ok(()),
             (Ok(()), false) => Err((
                 "ReadinessGatesNotReady",
-                gates
+                unmet_gates
                     .iter()
                     .map(|gate| format!("the status of pod readiness gate {gate:?} is not \"True\""))
                     .collect::<Vec<_>>()
@@ -351,8 +359,8 @@ impl Conditions<'_> {
         };
 
         let incomplete: Vec<&str> =
-            init.iter().filter(|status| !status.ready).map(|status| status.name.as_str()).collect();
-        let initialized = match (init_done, self.phase) {
+            init_statuses.iter().filter(|status| !status.ready).map(|status| status.name.as_str()).collect();
+        let initialized = match (is_initialized, self.phase) {
             (true, _) => Ok(()),
             (false, "Succeeded") => Ok(()),
             (false, _) => Err((
@@ -362,54 +370,54 @@ impl Conditions<'_> {
         };
 
         let mut pod_conditions = vec![
-            self.condition(OWNED_CONDITIONS[0], if ready_to_start { Ok(()) } else { Err(("", String::new())) }),
+            self.condition(OWNED_CONDITIONS[0], if is_ready_to_start { Ok(()) } else { Err(("", String::new())) }),
             self.condition(OWNED_CONDITIONS[1], initialized),
             self.condition(OWNED_CONDITIONS[2], ready),
             self.condition(OWNED_CONDITIONS[3], containers_ready),
             self.condition(OWNED_CONDITIONS[4], Ok(())),
         ];
-        pod_conditions.extend(self.others().cloned());
+        pod_conditions.extend(self.foreign_conditions().cloned());
         pod_conditions
     }
 
-    fn over_reason(&self) -> (&'static str, String) {
+    fn terminal_reason(&self) -> (&'static str, String) {
         if self.phase == "Succeeded" { ("PodCompleted", String::new()) } else { ("PodFailed", String::new()) }
     }
 
     /// Conditions written by other components.
-    fn others(&self) -> impl Iterator<Item = &PodCondition> {
-        let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
+    fn foreign_conditions(&self) -> impl Iterator<Item = &PodCondition> {
+        let api_conditions = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
         let is_owned = |kind: &str| {
             OWNED_CONDITIONS.contains(&kind)
                 || RESIZE.contains(&kind)
                 || [RESTARTING, LEASED, skiff_types::suspicion::SUSPECTED].contains(&kind)
         };
-        written.into_iter().flatten().filter(move |condition| !is_owned(&condition.type_))
+        api_conditions.into_iter().flatten().filter(move |condition| !is_owned(&condition.type_))
     }
 
     /// The conditions for a pending resize and for one in progress.
     fn resize(&self, resize: &Resize) -> Vec<PodCondition> {
-        let waits =
+        let pending =
             resize.pending.as_ref().map(|cause| self.build(RESIZE[0], "True", &cause.reason, cause.message.clone()));
         let in_progress = resize
             .progress
             .as_ref()
             .map(|error| self.build(RESIZE[1], "True", if error.is_empty() { "" } else { "Error" }, error.clone()));
-        waits.into_iter().chain(in_progress).collect()
+        pending.into_iter().chain(in_progress).collect()
     }
 
     /// True from the triggering exit until the containers restart.
     fn restarting(&self, is_triggered: bool) -> Option<PodCondition> {
-        if is_triggered && !self.over && self.pod.metadata.deletion_timestamp.is_none() {
+        if is_triggered && !self.is_terminal && self.pod.metadata.deletion_timestamp.is_none() {
             return Some(self.build(RESTARTING, "True", "RestartAllContainersStarted", String::new()));
         }
-        let was_reported = self.before.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
+        let was_reported = self.previous.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
         was_reported.then(|| self.build(RESTARTING, "False", "", String::new()))
     }
 
     /// Confirms a request for a fencing lease to the control plane.
     fn lease_condition(&self, request: Option<&str>) -> Option<PodCondition> {
-        let was_reported = self.before.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
+        let was_reported = self.previous.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
         match request {
             Some(request) => Some(self.build(LEASED, "True", "LeaseArmed", request.to_owned())),
             None => was_reported.then(|| self.build(LEASED, "False", "", String::new())),
@@ -423,9 +431,9 @@ impl Conditions<'_> {
         pod_conditions.push(self.build(DISRUPTED, "True", "TerminationByKubelet", cause.to_owned()));
     }
 
-    fn condition(&self, kind: &str, holds: Result<(), (&str, String)>) -> PodCondition {
-        let value = if holds.is_ok() { "True" } else { "False" };
-        let (reason, message) = holds.err().unwrap_or_default();
+    fn condition(&self, kind: &str, result: Result<(), (&str, String)>) -> PodCondition {
+        let value = if result.is_ok() { "True" } else { "False" };
+        let (reason, message) = result.err().unwrap_or_default();
         self.build(kind, value, reason, message)
     }
 
@@ -439,7 +447,7 @@ impl Conditions<'_> {
                 .cloned()
         };
         // After an agent restart, use the condition in the pod object.
-        let existing = find(self.before).or_else(|| self.pod.status.as_ref().and_then(find));
+        let existing = find(self.previous).or_else(|| self.pod.status.as_ref().and_then(find));
         PodCondition {
             type_: kind.to_owned(),
             status: value.to_owned(),

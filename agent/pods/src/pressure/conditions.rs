@@ -54,8 +54,8 @@ pub struct Eviction {
 
 impl Pressure {
     pub fn conditions(self) -> [NodeCondition; 3] {
-        let condition = |kind, holds, yes: [&'static str; 2], no: [&'static str; 2]| {
-            let [reason, message] = if holds { yes } else { no };
+        let condition = |kind, holds, when_true: [&'static str; 2], when_false: [&'static str; 2]| {
+            let [reason, message] = if holds { when_true } else { when_false };
             NodeCondition { kind, holds, reason, message }
         };
         [
@@ -116,18 +116,18 @@ pub struct Transitions {
 
 impl Transitions {
     /// Updates the state and returns the active conditions.
-    pub fn update(&mut self, short: &[Shortage], now_ms: u64, period_ms: u64) -> Pressure {
-        let holds = |last_ms: &mut Option<u64>, is_its: fn(Resource) -> bool| {
-            let is_short = short.iter().any(|shortage| is_its(shortage.signal.resource()));
+    pub fn update(&mut self, shortages: &[Shortage], now_ms: u64, period_ms: u64) -> Pressure {
+        let is_active = |last_ms: &mut Option<u64>, matches_resource: fn(Resource) -> bool| {
+            let is_short = shortages.iter().any(|shortage| matches_resource(shortage.signal.resource()));
             if is_short {
                 *last_ms = Some(now_ms);
             }
             is_short || last_ms.is_some_and(|last_ms| now_ms.saturating_sub(last_ms) < period_ms)
         };
         Pressure {
-            memory: holds(&mut self.memory_ms, |resource| resource == Resource::Memory),
-            disk: holds(&mut self.disk_ms, Resource::is_disk),
-            pids: holds(&mut self.pids_ms, |resource| resource == Resource::Pids),
+            memory: is_active(&mut self.memory_ms, |resource| resource == Resource::Memory),
+            disk: is_active(&mut self.disk_ms, Resource::is_disk),
+            pids: is_active(&mut self.pids_ms, |resource| resource == Resource::Pids),
         }
     }
 }

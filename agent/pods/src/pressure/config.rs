@@ -71,17 +71,17 @@ impl PressureConfig {
     pub fn allocatable(&self, capacity: NodeCapacity) -> NodeCapacity {
         let Reserved { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.reserved;
         let threshold = |signal: Signal, capacity: i64| {
-            let below = self.eviction_hard.threshold(signal, u64::try_from(capacity).unwrap_or(0));
-            i64::try_from(below).unwrap_or(i64::MAX)
+            let minimum = self.eviction_hard.threshold(signal, u64::try_from(capacity).unwrap_or(0));
+            i64::try_from(minimum).unwrap_or(i64::MAX)
         };
 
-        let left = |capacity: i64, withheld: i64| capacity.saturating_sub(withheld).max(0);
+        let remaining = |capacity: i64, withheld: i64| capacity.saturating_sub(withheld).max(0);
         let memory = memory_bytes.saturating_add(threshold(Signal::Memory, capacity.memory_bytes));
         let disk = capacity.ephemeral_storage_bytes;
         NodeCapacity {
-            cpu_millis: left(capacity.cpu_millis, cpu_millis),
-            memory_bytes: left(capacity.memory_bytes, memory),
-            ephemeral_storage_bytes: left(
+            cpu_millis: remaining(capacity.cpu_millis, cpu_millis),
+            memory_bytes: remaining(capacity.memory_bytes, memory),
+            ephemeral_storage_bytes: remaining(
                 disk,
                 ephemeral_storage_bytes.saturating_add(threshold(Signal::NodeFs, disk)),
             ),

@@ -100,11 +100,11 @@ impl SignalReadings {
         let file_systems =
             [(node_dir, Signal::NodeFs, Signal::NodeFsInodes), (image_dir, Signal::ImageFs, Signal::ImageFsInodes)];
         for (dir, bytes, inodes) in file_systems {
-            let Ok(found) = nix::sys::statvfs::statvfs(dir) else { continue };
-            let size = found.fragment_size();
-            let space = Amount { available: found.blocks_available() * size, capacity: found.blocks() * size };
+            let Ok(stats) = nix::sys::statvfs::statvfs(dir) else { continue };
+            let size = stats.fragment_size();
+            let space = Amount { available: stats.blocks_available() * size, capacity: stats.blocks() * size };
             amounts.insert(bytes, space);
-            amounts.insert(inodes, Amount { available: found.files_available(), capacity: found.files() });
+            amounts.insert(inodes, Amount { available: stats.files_available(), capacity: stats.files() });
         }
 
         let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(text);

@@ -51,16 +51,16 @@ impl SoftEviction {
 
 impl ShortageTimers {
     /// Returns the current shortages that have outlasted their grace period.
-    pub fn update(&mut self, short: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
+    pub fn update(&mut self, shortages: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
         let short_since_ms = |signal: Signal| self.0.get(&signal).copied().unwrap_or(now_ms);
-        self.0 = short.iter().map(|shortage| (shortage.signal, short_since_ms(shortage.signal))).collect();
+        self.0 = shortages.iter().map(|shortage| (shortage.signal, short_since_ms(shortage.signal))).collect();
 
-        let lasted =
+        let shortage_duration =
             |signal| self.0.get(signal).map(|since_ms| Duration::from_millis(now_ms.saturating_sub(*since_ms)));
         periods
             .0
             .iter()
-            .filter(|(signal, period)| lasted(*signal) >= Some(**period))
+            .filter(|(signal, period)| shortage_duration(*signal) >= Some(**period))
             .map(|(signal, _)| *signal)
             .collect()
     }
@@ -78,13 +78,13 @@ impl FromStr for GracePeriods {
     type Err = InvalidGracePeriods;
 
     fn from_str(text: &str) -> Result<GracePeriods, InvalidGracePeriods> {
-        let read = |part: &str| {
+        let parse_entry = |part: &str| {
             let (name, period) = part.split_once('=')?;
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name)?;
             Some((signal, skiff_types::duration::parse(period).ok()?))
         };
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let periods = parts.map(|part| read(part).ok_or_else(|| InvalidGracePeriods { entry: part.into() }));
+        let periods = parts.map(|part| parse_entry(part).ok_or_else(|| InvalidGracePeriods { entry: part.into() }));
         periods.collect::<Result<_, _>>().map(GracePeriods)
     }
 }

@@ -72,10 +72,11 @@ impl Thresholds {
     }
 
     /// The signals below their thresholds, most urgent first.
-    pub fn shortages(&self, observed: &SignalReadings) -> Vec<Shortage> {
-        let mut short: Vec<_> = self.0.iter().filter_map(|(signal, bound)| bound.shortage(*signal, observed)).collect();
-        short.sort_by_key(|shortage| shortage.signal);
-        short
+    pub fn shortages(&self, readings: &SignalReadings) -> Vec<Shortage> {
+        let mut shortages: Vec<_> =
+            self.0.iter().filter_map(|(signal, bound)| bound.shortage(*signal, readings)).collect();
+        shortages.sort_by_key(|shortage| shortage.signal);
+        shortages
     }
 
     /// The threshold amount for a signal, or 0 if it has none.
@@ -83,9 +84,9 @@ impl Thresholds {
         self.0.iter().find(|(other, _)| *other == signal).map_or(0, |(_, bound)| bound.of(capacity))
     }
 
-    /// These thresholds, followed by those in `others` whose signal passes `counts`.
-    pub fn and(&self, others: &Thresholds, counts: impl Fn(Signal) -> bool) -> Thresholds {
-        Thresholds(self.0.iter().chain(others.0.iter().filter(|(signal, _)| counts(*signal))).copied().collect())
+    /// These thresholds, followed by those in `others` whose signal passes `is_included`.
+    pub fn and(&self, others: &Thresholds, is_included: impl Fn(Signal) -> bool) -> Thresholds {
+        Thresholds(self.0.iter().chain(others.0.iter().filter(|(signal, _)| is_included(*signal))).copied().collect())
     }
 
     /// The thresholds as text, by signal name.
@@ -95,8 +96,8 @@ impl Thresholds {
 }
 
 impl Bound {
-    fn shortage(self, signal: Signal, observed: &SignalReadings) -> Option<Shortage> {
-        let amount = observed.amounts.get(&signal)?;
+    fn shortage(self, signal: Signal, readings: &SignalReadings) -> Option<Shortage> {
+        let amount = readings.amounts.get(&signal)?;
         let threshold = self.of(amount.capacity);
         (amount.available < threshold).then_some(Shortage { signal, threshold, available: amount.available })
     }
@@ -110,11 +111,11 @@ impl Bound {
 
     /// As in the kubelet, 0% and 100% disable the threshold and yield `None`.
     fn parse(text: &str) -> Result<Option<Bound>, InvalidBound> {
-        let Some(share) = text.strip_suffix('%') else {
+        let Some(percentage) = text.strip_suffix('%') else {
             let amount = Quantity::parse(text).map_err(InvalidBound::Quantity)?;
             return if amount.value() > 0 { Ok(Some(Bound::Amount(amount))) } else { Err(InvalidBound::NotPositive) };
         };
-        match share.parse::<f64>() {
+        match percentage.parse::<f64>() {
             Ok(0.0 | 100.0) => Ok(None),
             Ok(percent) if (0.0..100.0).contains(&percent) => Ok(Some(Bound::Percent(percent))),
             _ => Err(InvalidBound::Percentage),
@@ -143,15 +144,15 @@ impl FromStr for Thresholds {
 
     fn from_str(text: &str) -> Result<Thresholds, InvalidThresholds> {
         let mut thresholds = Vec::new();
-        let mut named = Vec::new();
+        let mut seen_signals = Vec::new();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, bound) = part.split_once('<').ok_or_else(|| InvalidThresholds::Syntax(part.into()))?;
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name);
             let signal = signal.ok_or_else(|| InvalidThresholds::UnknownSignal { name: name.into() })?;
-            if named.contains(&signal) {
+            if seen_signals.contains(&signal) {
                 return Err(InvalidThresholds::Duplicate(name.into()));
             }
-            named.push(signal);
+            seen_signals.push(signal);
 
             let bound = Bound::parse(bound).map_err(|cause| InvalidThresholds::Bound {
                 signal: name.into(),

@@ -69,7 +69,7 @@ impl ProbeCheck {
             let env = variables.map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default()));
             let env: BTreeMap<_, _> = env.collect();
             let budget = Budget::new("the command", EXPANDED_BYTES_MAX);
-            let args = exec.command.iter().flatten().map(|word| budget.expand(word, |name| env.get(name).copied()));
+            let args = exec.command.iter().flatten().map(|arg| budget.expand(arg, |name| env.get(name).copied()));
             return args.collect::<Result<_, _>>().map(ProbeCheck::Exec);
         }
 
@@ -142,8 +142,8 @@ async fn exec(target: &ProbeTarget, command: &[String]) -> Result<String, CheckF
         output
     };
 
-    let (out, err) = tokio::join!(read(stdout), read(stderr));
-    let text = String::from_utf8_lossy(&[out, err].concat()).trim_end().to_owned();
+    let (stdout_bytes, stderr_bytes) = tokio::join!(read(stdout), read(stderr));
+    let text = String::from_utf8_lossy(&[stdout_bytes, stderr_bytes].concat()).trim_end().to_owned();
     match session.wait().await.map_err(|error| CheckFailure::Other(error.to_string()))? {
         0 => Ok(text),
         code if text.is_empty() => Err(CheckFailure::ExitCode(code)),

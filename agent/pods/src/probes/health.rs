@@ -30,15 +30,15 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .map_err(|error| fail(error.to_string()))?;
     let response = sender.send_request(request).await.map_err(|error| fail(error.to_string()))?;
 
-    let early = response.headers().get("grpc-status").cloned();
+    let header_status = response.headers().get("grpc-status").cloned();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
         .collect()
         .await
         .map_err(|error| fail(error.to_string()))?;
-    let late = body.trailers().and_then(|trailers| trailers.get("grpc-status").cloned());
+    let trailer_status = body.trailers().and_then(|trailers| trailers.get("grpc-status").cloned());
     drop(driver);
 
-    match late.or(early).as_ref().and_then(|status| status.to_str().ok()) {
+    match trailer_status.or(header_status).as_ref().and_then(|status| status.to_str().ok()) {
         Some("0") => {}
         other => {
             return Err(format!(

@@ -59,7 +59,12 @@ impl HttpGet {
 
     /// `Get "URL"`, for messages.
     pub fn describe(&self, target: &ProbeTarget) -> String {
-        format!("Get \"{}://{}{}\"", if self.tls { "https" } else { "http" }, self.at(target).authority(), self.path)
+        format!(
+            "Get \"{}://{}{}\"",
+            if self.tls { "https" } else { "http" },
+            self.with_resolved_host(target).authority(),
+            self.path
+        )
     }
 
     /// Succeeds on a status from 200 to 399; with a warning if that is a redirect that was not followed.
@@ -78,7 +83,7 @@ impl HttpGet {
         response.map_err(|_| format!("{}: no response within {timeout:?}", self.describe(target)))?.map(drop)
     }
 
-    fn at(&self, target: &ProbeTarget) -> HttpGet {
+    fn with_resolved_host(&self, target: &ProbeTarget) -> HttpGet {
         let host = if self.host.is_empty() { target.ip.to_string() } else { self.host.clone() };
         HttpGet { host, ..self.clone() }
     }
@@ -89,7 +94,7 @@ impl HttpGet {
     }
 
     async fn follow(&self, target: &ProbeTarget, purpose: &str) -> Result<Response, String> {
-        let mut get = self.at(target);
+        let mut get = self.with_resolved_host(target);
         for _ in 0..REQUESTS_MAX {
             let response = get.send(target, purpose).await?;
             let is_redirect = matches!(response.status.as_u16(), 301 | 302 | 303 | 307 | 308);

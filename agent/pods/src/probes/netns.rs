@@ -22,7 +22,7 @@ pub async fn connect(netns: Option<&Path>, address: SocketAddr) -> io::Result<Tc
             let (sender, receiver) = tokio::sync::oneshot::channel();
             let netns: PathBuf = netns.to_owned();
             std::thread::Builder::new().stack_size(STACK_BYTES).name("netns".into()).spawn(move || {
-                let _ = sender.send(inside(&netns, address));
+                let _ = sender.send(socket_in_namespace(&netns, address));
             })?;
             receiver.await.map_err(io::Error::other)??
         }
@@ -31,7 +31,7 @@ pub async fn connect(netns: Option<&Path>, address: SocketAddr) -> io::Result<Tc
     TcpSocket::from_std_stream(socket).connect(address).await
 }
 
-fn inside(netns: &Path, address: SocketAddr) -> io::Result<std::net::TcpStream> {
+fn socket_in_namespace(netns: &Path, address: SocketAddr) -> io::Result<std::net::TcpStream> {
     let file = File::open(netns)?;
     setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;
     socket(address)

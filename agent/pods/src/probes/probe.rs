@@ -63,8 +63,8 @@ pub struct Streak {
 
 impl Streak {
     /// Records one result. Returns `Some` when a threshold is reached.
-    pub fn count(&mut self, success: bool, success_threshold: u32, failure_threshold: u32) -> Option<bool> {
-        if success {
+    pub fn count(&mut self, is_success: bool, success_threshold: u32, failure_threshold: u32) -> Option<bool> {
+        if is_success {
             *self = Streak { successes: self.successes.saturating_add(1), failures: 0 };
             (self.successes >= success_threshold).then_some(true)
         } else {
@@ -83,15 +83,15 @@ pub async fn run(
     restored: (bool, bool),
     updates: mpsc::Sender<ProbeUpdate>,
 ) {
-    let (mut started, ready) = restored;
-    if let Some(probe) = container.startup_probe.as_ref().filter(|_| !started) {
+    let (mut has_started, ready) = restored;
+    if let Some(probe) = container.startup_probe.as_ref().filter(|_| !has_started) {
         match watch(ProbeKind::Startup, probe, &container, &target, age, None, &updates).await {
-            Some(true) => started = true,
+            Some(true) => has_started = true,
             _ => return,
         }
         let _ = updates.send(ProbeUpdate::Started).await;
     }
-    if !started {
+    if !has_started {
         let _ = updates.send(ProbeUpdate::Started).await;
     }
 
@@ -114,7 +114,7 @@ pub async fn run(
     join(liveness, readiness).await;
 }
 
-fn count(kind: ProbeKind, container: &Container, target: &ProbeTarget, success: bool) {
+fn record_metric(kind: ProbeKind, container: &Container, target: &ProbeTarget, is_success: bool) {
     let spec = target.pod.spec();
     let (namespace, pod) = spec.name.split_once('/').unwrap_or_default();
     let labels = [
@@ -123,7 +123,7 @@ fn count(kind: ProbeKind, container: &Container, target: &ProbeTarget, success: 
         ("pod", pod),
         ("pod_uid", &spec.id),
         ("probe_type", kind.label()),
-        ("result", if success { "successful" } else { "failed" }),
+        ("result", if is_success { "successful" } else { "failed" }),
     ];
     metrics::PROBES.add(&labels, 1);
 }
@@ -139,13 +139,13 @@ async fn watch(
     mut ready: Option<bool>,
     updates: &mpsc::Sender<ProbeUpdate>,
 ) -> Option<bool> {
-    let positive = |value: Option<i32>, default: i32| {
+    let positive_or = |value: Option<i32>, default: i32| {
         u64::from(value.filter(|value| *value > 0).unwrap_or(default).unsigned_abs())
     };
-    let period = Duration::from_secs(positive(probe.period_seconds, 10));
-    let timeout = Duration::from_secs(positive(probe.timeout_seconds, 1));
-    let successes = positive(probe.success_threshold, 1) as u32;
-    let failures = positive(probe.failure_threshold, 3) as u32;
+    let period = Duration::from_secs(positive_or(probe.period_seconds, 10));
+    let timeout = Duration::from_secs(positive_or(probe.timeout_seconds, 1));
+    let success_threshold = positive_or(probe.success_threshold, 1) as u32;
+    let failure_threshold = positive_or(probe.failure_threshold, 3) as u32;
     let grace = probe.termination_grace_period_seconds.map(i64::unsigned_abs);
 
     let delay = Duration::from_secs(probe.initial_delay_seconds.unwrap_or(0).max(0) as u64).saturating_sub(age);
@@ -156,44 +156,44 @@ async fn watch(
     // Extra checks with increasing delays run during the first period, so that readiness is detected quickly. Their
     // failures are ignored.
     let is_eager = kind != ProbeKind::Liveness;
-    let mut pause = if is_eager { period.min(EAGER_RETRY_DELAY) } else { period };
-    let mut due = Instant::now();
+    let mut delay = if is_eager { period.min(EAGER_RETRY_DELAY) } else { period };
+    let mut next_counted_at = Instant::now();
     loop {
         let result = match &check {
             Ok(check) => check.run(target, timeout).await,
             Err(reason) => Err(CheckFailure::Other(reason.clone())),
         };
 
-        let success = result.is_ok();
-        let counts = success || Instant::now() >= due;
-        if counts {
-            due = Instant::now() + period;
-            count(kind, container, target, success);
+        let is_success = result.is_ok();
+        let should_count = is_success || Instant::now() >= next_counted_at;
+        if should_count {
+            next_counted_at = Instant::now() + period;
+            record_metric(kind, container, target, is_success);
             match result {
                 Err(reason) => updates.send(ProbeUpdate::Failed(kind, reason)).await.ok()?,
                 Ok(Some(warning)) => updates.send(ProbeUpdate::Warning(kind, warning)).await.ok()?,
                 Ok(None) => {}
             }
-            match (kind, streak.count(success, successes, failures)) {
+            match (kind, streak.count(is_success, success_threshold, failure_threshold)) {
                 (ProbeKind::Startup, Some(true)) => return Some(true),
                 (ProbeKind::Startup | ProbeKind::Liveness, Some(false)) => {
                     updates.send(ProbeUpdate::RestartRequired(kind, grace)).await.ok()?;
                     return Some(false);
                 }
-                (ProbeKind::Readiness, Some(verdict)) if ready != Some(verdict) => {
-                    ready = Some(verdict);
-                    updates.send(ProbeUpdate::Ready(verdict)).await.ok()?;
+                (ProbeKind::Readiness, Some(is_ready)) if ready != Some(is_ready) => {
+                    ready = Some(is_ready);
+                    updates.send(ProbeUpdate::Ready(is_ready)).await.ok()?;
                 }
                 _ => {}
             }
         }
 
-        if success || pause >= period {
-            pause = period;
-            tokio::time::sleep(pause).await;
+        if is_success || delay >= period {
+            delay = period;
+            tokio::time::sleep(delay).await;
         } else {
-            tokio::time::sleep(pause.min(due.saturating_duration_since(Instant::now()))).await;
-            pause = (pause * 2).min(period);
+            tokio::time::sleep(delay.min(next_counted_at.saturating_duration_since(Instant::now()))).await;
+            delay = (delay * 2).min(period);
         }
     }
 }

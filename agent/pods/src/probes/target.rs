@@ -33,8 +33,8 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
         IntOrString::String(name) => match name.parse() {
             Ok(number) => number,
             Err(_) => {
-                let found = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name));
-                found.ok_or_else(|| format!("couldn't find port: {name:?}"))?.container_port
+                let named_port = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name));
+                named_port.ok_or_else(|| format!("couldn't find port: {name:?}"))?.container_port
             }
         },
     };

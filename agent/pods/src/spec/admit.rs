@@ -47,12 +47,12 @@ impl HostSecurity {
 /// The rejection for a pod that this node cannot run, or `None`. `allowed` lists unsafe sysctls by name or `prefix*`.
 pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<PodOutcome> {
     let spec = pod.spec.as_ref()?;
-    let end = |reason: &str, detail: String| {
+    let reject = |reason: &str, detail: String| {
         Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
 
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
-        return end("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".into());
+        return reject("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".into());
     }
 
     // Pod Security denies these to tenants, like all that are not in the safe set.
@@ -61,7 +61,7 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
         allowed.push("net.*".into());
     }
     if let Err(detail) = sysctls(spec, &allowed) {
-        return end("SysctlForbidden", detail);
+        return reject("SysctlForbidden", detail);
     }
 
     if !host.apparmor
@@ -69,12 +69,12 @@ pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<Po
             .any(|container| matches!(apparmor::requested_profile(pod, container), ProfileRequest::Profile(_)))
     {
         let detail = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use type Unconfined";
-        return end("AppArmor", detail.into());
+        return reject("AppArmor", detail.into());
     }
 
     if host.selinux && has_selinux(spec) {
         let detail = "Cannot enforce SELinux: this node's runtime sets no SELinux labels; remove seLinuxOptions";
-        return end("SELinux", detail.into());
+        return reject("SELinux", detail.into());
     }
     None
 }
@@ -141,17 +141,17 @@ fn has_windows_options(spec: &PodSpec) -> bool {
 }
 
 fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
-    let wanted = spec.security_context.as_ref().and_then(|context| context.sysctls.as_ref());
-    for sysctl in wanted.into_iter().flatten() {
+    let requested = spec.security_context.as_ref().and_then(|context| context.sysctls.as_ref());
+    for sysctl in requested.into_iter().flatten() {
         let name = skiff_runtime::sysctl::dotted(&sysctl.name);
         let forbidden = |detail: &str| Err(format!("forbidden sysctl: {:?} {detail}", sysctl.name));
 
-        let is_known = SAFE_SYSCTLS.contains(&name.as_str())
+        let is_allowed = SAFE_SYSCTLS.contains(&name.as_str())
             || allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
                 None => name == *pattern,
             });
-        if !is_known {
+        if !is_allowed {
             return forbidden("not allowlisted");
         }
 

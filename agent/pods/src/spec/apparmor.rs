@@ -22,23 +22,32 @@ pub fn loaded() -> Option<String> {
 
 /// The requested profile: the container's field, then the legacy annotation, then the pod's field.
 pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileRequest<'a> {
-    let of_field = |profile: &'a AppArmorProfile| match profile.type_.as_str() {
+    let from_field = |profile: &'a AppArmorProfile| match profile.type_.as_str() {
         "Unconfined" => ProfileRequest::Unconfined,
         "RuntimeDefault" => ProfileRequest::Profile(DEFAULT),
         _ => ProfileRequest::Profile(profile.localhost_profile.as_deref().unwrap_or_default()),
     };
 
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
-    let noted = pod.metadata.annotations.as_ref().and_then(|notes| notes.get(&key)).filter(|note| !note.is_empty());
-    let noted = noted.map(|note| match note.as_str() {
+    let annotated = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(&key))
+        .filter(|value| !value.is_empty());
+    let annotated = annotated.map(|value| match value.as_str() {
         "unconfined" => ProfileRequest::Unconfined,
         "runtime/default" => ProfileRequest::Profile(DEFAULT),
         other => ProfileRequest::Profile(other.strip_prefix("localhost/").unwrap_or(other)),
     });
 
-    let container_context = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
-    let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
-    container_context.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(ProfileRequest::Unspecified)
+    let container_profile = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    let pod_profile = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
+    container_profile
+        .map(from_field)
+        .or(annotated)
+        .or(pod_profile.map(from_field))
+        .unwrap_or(ProfileRequest::Unspecified)
 }
 
 /// Resolves a request against the [`loaded`] profiles.

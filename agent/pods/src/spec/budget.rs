@@ -20,13 +20,13 @@ pub const FILES_BYTES_MAX: usize = 64 << 20;
 pub struct Budget {
     subject: &'static str,
     limit: usize,
-    left: Cell<usize>,
+    remaining: Cell<usize>,
 }
 
 impl Budget {
     /// `subject` is named in the error.
     pub fn new(subject: &'static str, limit: usize) -> Budget {
-        Budget { subject, limit, left: Cell::new(limit) }
+        Budget { subject, limit, remaining: Cell::new(limit) }
     }
 
     /// One container's share of its pod's budget.
@@ -40,17 +40,17 @@ impl Budget {
     }
 
     pub fn charge(&self, bytes: usize) -> Result<(), String> {
-        let left = self.left.get().checked_sub(bytes);
+        let remaining = self.remaining.get().checked_sub(bytes);
         let exceeded =
             || format!("{} would exceed the limit of {} bytes; refer to less data", self.subject, self.limit);
-        self.left.set(left.ok_or_else(exceeded)?);
+        self.remaining.set(remaining.ok_or_else(exceeded)?);
         Ok(())
     }
 
     /// Expands `$(NAME)` in `text`, and charges each value that is inserted.
     pub fn expand<'a>(&self, text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Result<String, String> {
         // The tail has no closing parenthesis, and searching it for each `$(` would take quadratic time.
-        let (head, tail) = text.split_at(text.rfind(')').map_or(0, |at| at + 1));
+        let (head, tail) = text.split_at(text.rfind(')').map_or(0, |index| index + 1));
         let error = Cell::new(None);
         let expanded = skiff_types::expand::expand(head, |name| {
             let value = lookup(name)?;

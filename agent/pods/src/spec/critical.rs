@@ -14,7 +14,8 @@ pub fn is_critical(pod: &Pod) -> bool {
 /// Whether the pod comes from a manifest file. The annotation can be forged, but API pods always have a creation
 /// timestamp.
 pub fn is_static(pod: &Pod) -> bool {
-    let source = pod.metadata.annotations.as_ref().and_then(|notes| notes.get("kubernetes.io/config.source"));
+    let source =
+        pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get("kubernetes.io/config.source"));
     source.is_some_and(|source| source == "file") && pod.metadata.creation_timestamp.is_none()
 }
 

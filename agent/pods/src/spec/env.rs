@@ -18,7 +18,7 @@ pub fn environment(
     pod: &Pod,
     container: &Container,
     desired: &DesiredState,
-    situation: &DownwardContext,
+    downward_context: &DownwardContext,
     node: NodeCapacity,
 ) -> Result<Vec<(String, String)>, String> {
     let mut env = Environment {
@@ -28,8 +28,8 @@ pub fn environment(
     };
 
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
-    for service in linked_services(&desired.services, namespace, links) {
+    let has_service_links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
+    for service in linked_services(&desired.services, namespace, has_service_links) {
         let variables = service_variables(service).into_iter().try_for_each(|(name, value)| env.set(name, value));
         variables.map_err(|reason| format!("{reason}, or set enableServiceLinks: false"))?;
     }
@@ -64,7 +64,7 @@ pub fn environment(
 
     for variable in container.env.iter().flatten() {
         let value = match &variable.value_from {
-            Some(source) => match resolve_reference(pod, container, source, desired, situation, node)? {
+            Some(source) => match resolve_reference(pod, container, source, desired, downward_context, node)? {
                 Some(value) => value,
                 None => continue,
             },
@@ -108,21 +108,21 @@ fn resolve_reference(
     container: &Container,
     source: &EnvVarSource,
     desired: &DesiredState,
-    situation: &DownwardContext,
+    downward_context: &DownwardContext,
     node: NodeCapacity,
 ) -> Result<Option<String>, String> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
 
     if let Some(reference) = &source.field_ref {
-        return field(pod, &reference.field_path, situation, false).map(Some);
+        return field(pod, &reference.field_path, downward_context, false).map(Some);
     }
 
     if let Some(reference) = &source.resource_field_ref {
-        let other = reference.container_name.as_deref().filter(|name| !name.is_empty());
-        let spec = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        let target = match other {
-            Some(name) => spec
-                .into_iter()
+        let container_name = reference.container_name.as_deref().filter(|name| !name.is_empty());
+        let mut containers =
+            pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let target = match container_name {
+            Some(name) => containers
                 .find(|container| container.name == name)
                 .ok_or_else(|| format!("container {name:?} not found"))?,
             None => container,
@@ -159,14 +159,17 @@ fn resolve_reference(
     if is_empty { Ok(Some(String::new())) } else { Err("unsupported env source".into()) }
 }
 
-/// The Services that a pod gets variables for: the API server's, and those of its namespace if `links` is set.
+/// The Services that a pod gets variables for: the API server's, and those of its namespace if `has_service_links`.
 fn linked_services<'a>(
     services: &'a ObjectMap<Service>,
     namespace: &'a str,
-    links: bool,
+    has_service_links: bool,
 ) -> impl Iterator<Item = &'a Service> {
-    let master = services.get(&("default".into(), "kubernetes".into()));
-    master.into_iter().chain(services.namespace(namespace).filter(move |_| links)).map(|service| &**service)
+    let api_service = services.get(&("default".into(), "kubernetes".into()));
+    api_service
+        .into_iter()
+        .chain(services.namespace(namespace).filter(move |_| has_service_links))
+        .map(|service| &**service)
 }
 
 /// `WEB_SERVICE_HOST` and the related variables.
@@ -176,8 +179,8 @@ fn service_variables(service: &Service) -> Vec<(String, String)> {
     let Some(spec) = &service.spec else { return variables };
     let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { return variables };
 
-    let word = |text: &str| text.to_ascii_uppercase().replace('-', "_");
-    let base = word(name);
+    let to_env_name = |text: &str| text.to_ascii_uppercase().replace('-', "_");
+    let base = to_env_name(name);
     let ports = spec.ports.as_deref().unwrap_or_default();
     let Some(first) = ports.first() else { return variables };
     let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
@@ -186,7 +189,7 @@ fn service_variables(service: &Service) -> Vec<(String, String)> {
     variables.push((format!("{base}_SERVICE_PORT"), first.port.to_string()));
     for port in ports.iter().filter(|port| port.name.as_deref().is_some_and(|name| !name.is_empty())) {
         variables.push((
-            format!("{base}_SERVICE_PORT_{}", word(port.name.as_deref().unwrap_or_default())),
+            format!("{base}_SERVICE_PORT_{}", to_env_name(port.name.as_deref().unwrap_or_default())),
             port.port.to_string(),
         ));
     }

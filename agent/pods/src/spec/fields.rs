@@ -15,8 +15,8 @@ pub struct DownwardContext {
     pub pod_ips: Vec<String>,
 }
 
-/// The value of a field path. `volume` also permits the paths that are valid only in volumes.
-pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -> Result<String, String> {
+/// The value of a field path. `is_volume` also permits the paths that are valid only in volumes.
+pub fn field(pod: &Pod, path: &str, downward_context: &DownwardContext, is_volume: bool) -> Result<String, String> {
     let (base, subscript) = match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         Some((base, key)) => (base, Some(key)),
         None => (path, None),
@@ -31,7 +31,7 @@ pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -
     if let Some(map) = map {
         return match subscript {
             Some(key) => Ok(map.and_then(|map| map.get(key)).cloned().unwrap_or_default()),
-            None if volume => Ok(lines(map)),
+            None if is_volume => Ok(lines(map)),
             None => Err(format!("unsupported fieldPath: {path}")),
         };
     }
@@ -41,12 +41,12 @@ pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -
         "metadata.name" => meta.name.clone(),
         "metadata.namespace" => meta.namespace.clone(),
         "metadata.uid" => meta.uid.clone(),
-        "spec.nodeName" => Some(situation.node_name.clone()),
+        "spec.nodeName" => Some(downward_context.node_name.clone()),
         "spec.serviceAccountName" => spec.and_then(|spec| spec.service_account_name.clone()),
-        "status.hostIP" => situation.host_ips.first().cloned(),
-        "status.hostIPs" => Some(situation.host_ips.join(",")),
-        "status.podIP" => situation.pod_ips.first().cloned(),
-        "status.podIPs" => Some(situation.pod_ips.join(",")),
+        "status.hostIP" => downward_context.host_ips.first().cloned(),
+        "status.hostIPs" => Some(downward_context.host_ips.join(",")),
+        "status.podIP" => downward_context.pod_ips.first().cloned(),
+        "status.podIPs" => Some(downward_context.pod_ips.join(",")),
         _ => return Err(format!("unsupported fieldPath: {path}")),
     };
     Ok(text.unwrap_or_default())

@@ -37,9 +37,9 @@ pub fn container_resources(container: &Container) -> Resources {
 }
 
 /// The cgroup settings for these requests and limits.
-pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
-    let (cpu_request, cpu_limit) = request_and_limit(wanted, "cpu");
-    let memory = amount(wanted.limits.as_ref(), "memory").unwrap_or(0);
+pub fn kernel_resources(requirements: &ResourceRequirements) -> Resources {
+    let (cpu_request, cpu_limit) = request_and_limit(requirements, "cpu");
+    let memory = amount(requirements.limits.as_ref(), "memory").unwrap_or(0);
     Resources {
         cpu_shares: shares(cpu_request.unwrap_or(0)),
         cpu_quota_us: cpu_limit.map_or(0, quota_us),
@@ -62,14 +62,14 @@ pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
 /// The pod's `requests` or `limits`: its own where it has them, else its containers' together. Without overhead.
 fn totals(pod: &Pod, key: &str) -> BTreeMap<String, Parsed> {
     let Some(spec) = &pod.spec else { return BTreeMap::new() };
-    let slim = |containers: &[Container]| -> Vec<_> {
+    let resource_fields = |containers: &[Container]| -> Vec<_> {
         containers
             .iter()
             .map(|container| json!({"resources": container.resources, "restartPolicy": container.restart_policy}))
             .collect()
     };
-    let main = slim(&spec.containers);
-    let init = slim(spec.init_containers.as_deref().unwrap_or_default());
+    let main = resource_fields(&spec.containers);
+    let init = resource_fields(spec.init_containers.as_deref().unwrap_or_default());
     pod_total(&json!({"spec": {"containers": main, "initContainers": init, "resources": spec.resources}}), key)
 }
 
@@ -89,11 +89,11 @@ pub fn pod_limits(pod: &Pod) -> List {
     let has_limit = |resources: Option<&ResourceRequirements>, name: &str| {
         resources.and_then(|resources| amount(resources.limits.as_ref(), name)).is_some_and(|limit| limit > 0)
     };
-    let holds = |name: &str| {
+    let is_limited = |name: &str| {
         has_limit(pod_level(pod), name)
             || containers(pod).all(|container| has_limit(container.resources.as_ref(), name))
     };
-    let limits = totals(pod, "limits").into_iter().filter(|(name, _)| holds(name));
+    let limits = totals(pod, "limits").into_iter().filter(|(name, _)| is_limited(name));
     limits.map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
 }
 
@@ -160,9 +160,9 @@ fn shares(millis: i64) -> u64 {
 pub fn qos_class(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
     // Pod-level resources take precedence over those of containers.
-    let has_own =
+    let is_specified =
         |pod_resources: &&ResourceRequirements| pod_resources.requests.is_some() || pod_resources.limits.is_some();
-    let requirements: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(has_own) {
+    let requirements: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(is_specified) {
         Some(pod_resources) => vec![Some(pod_resources)],
         None => spec
             .containers
@@ -172,20 +172,20 @@ pub fn qos_class(pod: &Pod) -> &'static str {
             .collect(),
     };
 
-    let set =
+    let is_any_set =
         |list: Option<&List>| ["cpu", "memory"].iter().any(|name| amount(list, name).is_some_and(|amount| amount > 0));
     let has_any = requirements
         .iter()
         .flatten()
-        .any(|resources| set(resources.requests.as_ref()) || set(resources.limits.as_ref()));
+        .any(|resources| is_any_set(resources.requests.as_ref()) || is_any_set(resources.limits.as_ref()));
     if !has_any {
         return "BestEffort";
     }
 
     let is_guaranteed = requirements.iter().all(|resources| {
-        resources.is_some_and(|wanted| {
+        resources.is_some_and(|requirements| {
             ["cpu", "memory"].iter().all(|name| {
-                let (request, limit) = request_and_limit(wanted, name);
+                let (request, limit) = request_and_limit(requirements, name);
                 limit.is_some_and(|limit| limit > 0) && request == limit
             })
         })
@@ -202,14 +202,19 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
         "BestEffort" => 1000,
         _ => {
             let memory_request = |container: &Container| {
-                container.resources.as_ref().and_then(|wanted| request_and_limit(wanted, "memory").0).unwrap_or(0)
+                container
+                    .resources
+                    .as_ref()
+                    .and_then(|requirements| request_and_limit(requirements, "memory").0)
+                    .unwrap_or(0)
             };
             // Pod-level requests in excess of the containers' requests are shared equally among the containers.
-            let overall = pod_level(pod).and_then(|wanted| request_and_limit(wanted, "memory").0).unwrap_or(0);
-            let rest = containers(pod).map(memory_request).fold(overall, i64::saturating_sub).max(0);
-            let request = memory_request(container).saturating_add(rest / containers(pod).count().max(1) as i64);
-            let part = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
-            (1000 - part).clamp(3, 999) as i32
+            let pod_request =
+                pod_level(pod).and_then(|requirements| request_and_limit(requirements, "memory").0).unwrap_or(0);
+            let unassigned = containers(pod).map(memory_request).fold(pod_request, i64::saturating_sub).max(0);
+            let request = memory_request(container).saturating_add(unassigned / containers(pod).count().max(1) as i64);
+            let per_mille = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
+            (1000 - per_mille).clamp(3, 999) as i32
         }
     }
 }
@@ -222,9 +227,9 @@ pub fn resource_field(
     divisor: Option<&Quantity>,
     node: NodeCapacity,
 ) -> Result<String, String> {
-    let wanted = container.resources.as_ref();
+    let requirements = container.resources.as_ref();
     let (kind, name) = resource.split_once('.').unwrap_or(("", resource));
-    let overall = match name {
+    let node_amount = match name {
         "cpu" => node.cpu_millis,
         "memory" => node.memory_bytes,
         "ephemeral-storage" => node.ephemeral_storage_bytes,
@@ -233,8 +238,10 @@ pub fn resource_field(
     };
 
     let value = match kind {
-        "limits" => wanted.and_then(|wanted| amount(wanted.limits.as_ref(), name)).unwrap_or(overall),
-        "requests" => wanted.and_then(|wanted| request_and_limit(wanted, name).0).unwrap_or(0),
+        "limits" => {
+            requirements.and_then(|requirements| amount(requirements.limits.as_ref(), name)).unwrap_or(node_amount)
+        }
+        "requests" => requirements.and_then(|requirements| request_and_limit(requirements, name).0).unwrap_or(0),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
 

@@ -140,7 +140,7 @@ impl ContainerInputs<'_> {
             self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let budget = Budget::of_container("the command, arguments and subPathExpr", self.pod);
         let expanded = |argv: &[String]| -> Result<Vec<String>, String> {
-            argv.iter().map(|word| budget.expand(word, |name| variables.get(name).copied())).collect()
+            argv.iter().map(|arg| budget.expand(arg, |name| variables.get(name).copied())).collect()
         };
 
         let command = container.command.as_deref().filter(|argv| !argv.is_empty());
@@ -188,9 +188,9 @@ impl ContainerInputs<'_> {
     fn volume_devices(&self) -> Result<Vec<Device>, String> {
         let is_privileged =
             self.container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
-        let devices = self.container.volume_devices.iter().flatten().map(|wanted| {
-            let name = &wanted.name;
-            let target = wanted.device_path.clone();
+        let devices = self.container.volume_devices.iter().flatten().map(|volume_device| {
+            let name = &volume_device.name;
+            let target = volume_device.device_path.clone();
             let volume = self.volumes.iter().find(|volume| volume.name == *name && volume.is_device());
             let volume = volume
                 .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
@@ -206,30 +206,33 @@ impl ContainerInputs<'_> {
     }
 
     fn mounts(&self, env: &BTreeMap<&str, &str>, budget: &Budget) -> Result<Vec<Mount>, String> {
-        let privileged =
+        let is_privileged =
             self.container.security_context.as_ref().and_then(|context| context.privileged).unwrap_or(false);
         let mut mounts = Vec::new();
-        for wanted in self.container.volume_mounts.iter().flatten() {
-            let volume = self.volumes.iter().find(|volume| volume.name == wanted.name);
+        for volume_mount in self.container.volume_mounts.iter().flatten() {
+            let volume = self.volumes.iter().find(|volume| volume.name == volume_mount.name);
             let volume =
-                volume.ok_or_else(|| format!("the volume mount {:?} names no volume of the pod", wanted.name))?;
+                volume.ok_or_else(|| format!("the volume mount {:?} names no volume of the pod", volume_mount.name))?;
             if volume.is_device() {
-                return Err(format!("volume {} has volumeMode Block, but is specified in volumeMounts", wanted.name));
+                return Err(format!(
+                    "volume {} has volumeMode Block, but is specified in volumeMounts",
+                    volume_mount.name
+                ));
             }
 
-            let sub_path = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
+            let sub_path = match volume_mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
                 Some(text) => budget.expand(text, |name| env.get(name).copied())?,
-                None => wanted.sub_path.clone().unwrap_or_default(),
+                None => volume_mount.sub_path.clone().unwrap_or_default(),
             };
             if sub_path.starts_with('/') || sub_path.split('/').any(|part| part == "..") {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
 
-            let is_bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if is_bidirectional && (!privileged || (volume.is_ephemeral() && !is_shared(self.pod, volume))) {
+            let is_bidirectional = volume_mount.mount_propagation.as_deref() == Some("Bidirectional");
+            if is_bidirectional && (!is_privileged || (volume.is_ephemeral() && !is_shared(self.pod, volume))) {
                 return Err(format!(
                     "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
-                    wanted.name
+                    volume_mount.name
                 ));
             }
 
@@ -242,14 +245,17 @@ impl ContainerInputs<'_> {
                 no_exec: !image.is_empty(),
                 image,
                 sub_path,
-                target: wanted.mount_path.clone(),
-                read_only: wanted.read_only.unwrap_or(false)
+                target: volume_mount.mount_path.clone(),
+                read_only: volume_mount.read_only.unwrap_or(false)
                     || volume.read_only
                     || volume.content == VolumeContent::Files,
-                recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
-                host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
+                recursive_read_only: matches!(
+                    volume_mount.recursive_read_only.as_deref(),
+                    Some("Enabled" | "IfPossible")
+                ),
+                host_to_container: volume_mount.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional: is_bidirectional,
-                devices: privileged && matches!(volume.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
+                devices: is_privileged && matches!(volume.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
                 default_devices: matches!(
                     volume.content,
                     VolumeContent::Empty | VolumeContent::Persistent | VolumeContent::Host(_)
@@ -262,10 +268,10 @@ impl ContainerInputs<'_> {
 
         // Parent mounts must precede nested ones.
         mounts.sort_by_key(|mount| mount.target.split('/').filter(|part| !part.is_empty()).count());
-        Ok(self.with_own_files(mounts))
+        Ok(self.with_managed_files(mounts))
     }
 
-    fn with_own_files(&self, mut mounts: Vec<Mount>) -> Vec<Mount> {
+    fn with_managed_files(&self, mut mounts: Vec<Mount>) -> Vec<Mount> {
         let message = self.container.termination_message_path.clone().filter(|path| !path.is_empty());
         let message = message.unwrap_or_else(|| "/dev/termination-log".into());
         let files = [
@@ -287,19 +293,19 @@ impl ContainerInputs<'_> {
 fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_default: bool) -> Result<Security, String> {
     let default_context = SecurityContext::default();
     let container_context = container.security_context.as_ref().unwrap_or(&default_context);
-    let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
+    let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
 
-    let number = |id: Option<i64>| {
+    let to_id = |id: Option<i64>| {
         id.map(|id| u32::try_from(id).map_err(|_| format!("the user or group id {id} is out of range"))).transpose()
     };
-    let uid = number(container_context.run_as_user.or(shared.run_as_user))?;
-    let gid = number(container_context.run_as_group.or(shared.run_as_group))?;
+    let uid = to_id(container_context.run_as_user.or(pod_context.run_as_user))?;
+    let gid = to_id(container_context.run_as_group.or(pod_context.run_as_group))?;
 
     let annotated =
         pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(skiff_types::keys::IMAGE_USER));
     let image_user = docker::setting(pod, skiff_types::compose::IMAGE_USERS, &container.name)
         .unwrap_or(annotated.unwrap_or(&image.user));
-    if container_context.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
+    if container_context.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
         let user = image_user.split(':').next().unwrap_or_default();
         match (uid, user.parse::<u32>()) {
             (Some(0), _) => return Err("container's runAsUser breaks non-root policy".into()),
@@ -318,11 +324,11 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     }
 
     let mut groups = Vec::new();
-    for group in shared.supplemental_groups.iter().flatten().copied().chain(shared.fs_group) {
-        groups.extend(number(Some(group))?);
+    for group in pod_context.supplemental_groups.iter().flatten().copied().chain(pod_context.fs_group) {
+        groups.extend(to_id(Some(group))?);
     }
 
-    let seccomp = container_context.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref());
+    let seccomp = container_context.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref());
     let capabilities = container_context.capabilities.clone().unwrap_or_default();
     let privileged = container_context.privileged.unwrap_or(false);
     Ok(Security {
@@ -330,7 +336,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
         uid,
         gid,
         groups,
-        strict_groups: shared.supplemental_groups_policy.as_deref() == Some("Strict"),
+        strict_groups: pod_context.supplemental_groups_policy.as_deref() == Some("Strict"),
         privileged,
         no_new_privileges: container_context.allow_privilege_escalation == Some(false) && !privileged,
         read_only_root: container_context.read_only_root_filesystem.unwrap_or(false),

@@ -19,9 +19,9 @@ pub async fn fill(
     };
 
     for mount in container.volume_mounts.iter().flatten() {
-        let is_whole = mount.sub_path.iter().chain(&mount.sub_path_expr).all(String::is_empty);
-        let is_wanted = is_whole && names.split(',').any(|name| name.trim() == mount.name);
-        let Some(volume) = volumes.iter().find(|volume| is_wanted && volume.name == mount.name) else { continue };
+        let has_no_sub_path = mount.sub_path.iter().chain(&mount.sub_path_expr).all(String::is_empty);
+        let should_fill = has_no_sub_path && names.split(',').any(|name| name.trim() == mount.name);
+        let Some(volume) = volumes.iter().find(|volume| should_fill && volume.name == mount.name) else { continue };
 
         if matches!(volume.content, VolumeContent::Persistent | VolumeContent::Mounted(_)) && !volume.read_only {
             let images = images.clone();

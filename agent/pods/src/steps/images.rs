@@ -48,13 +48,15 @@ impl RegistryImages {
     ) -> Result<EnsuredImage, ImageError> {
         let name = ImageName::parse(&image)
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
-        let known: Vec<Credentials> =
+        let candidates: Vec<Credentials> =
             pull_configs.iter().flat_map(|config| Credentials::all_from_docker_config(config, &name)).collect();
 
-        let present = self.store.resolve(&image);
-        match (policy, present) {
+        let cached = self.store.resolve(&image);
+        match (policy, cached) {
             (PullPolicy::Never, None) => return Err(ImageError::NeverPull { image }),
-            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record)) if record.is_accessible_to(&name, &known) => {
+            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record))
+                if record.is_accessible_to(&name, &candidates) =>
+            {
                 return Ok(ensured(record, &name, true));
             }
             // The image was pulled with other credentials, and only the registry can authorize this pod.
@@ -64,23 +66,24 @@ impl RegistryImages {
 
         let _guard = self.pulls.lock(&image).await;
         if policy == PullPolicy::IfNotPresent
-            && let Some(record) = self.store.resolve(&image).filter(|record| record.is_accessible_to(&name, &known))
+            && let Some(record) =
+                self.store.resolve(&image).filter(|record| record.is_accessible_to(&name, &candidates))
         {
             return Ok(ensured(record, &name, true));
         }
 
-        let mut last = None;
-        let report = |now| progress.send_modify(|current| *current = now);
-        for credentials in known.iter().map(Some).chain([None]) {
+        let mut first_error = None;
+        let report = |latest| progress.send_modify(|current| *current = latest);
+        for credentials in candidates.iter().map(Some).chain([None]) {
             match self.store.pull_with_progress(&image, credentials, &report).await {
                 Ok(record) => return Ok(ensured(record, &name, false)),
                 Err(error) if error.is_disk_full() => {
                     return Err(ImageError::NoSpace { image, why: error.to_string() });
                 }
-                Err(error) => last = last.or(Some(error.to_string())),
+                Err(error) => first_error = first_error.or(Some(error.to_string())),
             }
         }
-        Err(ImageError::Pull { image, why: last.unwrap_or_default() })
+        Err(ImageError::Pull { image, why: first_error.unwrap_or_default() })
     }
 }
 

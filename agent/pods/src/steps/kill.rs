@@ -30,7 +30,7 @@ pub struct ContainerStop {
 impl ContainerStop {
     /// Stops the container. The exit appears in the runtime's state.
     pub async fn kill(self) {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let id = &self.target.container_id;
         if self.grace.is_zero() {
             let _ = self.target.pod.signal(id, libc::SIGKILL, true).await;
@@ -44,12 +44,12 @@ impl ContainerStop {
             report_hook_failure(&self.ctx, &self.pod, &self.container.name, "PreStopHook", hook, &message).await;
         }
 
-        let left = self.grace.saturating_sub(started.elapsed()).max(MIN_GRACE_AFTER_HOOK.min(self.grace));
+        let remaining = self.grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_AFTER_HOOK.min(self.grace));
         tracing::debug!(container = self.container.name, signal = self.signal, "sending the stop signal");
         // An error means that it has already exited.
         let _ = self.target.pod.signal(id, self.signal, false).await;
 
-        if tokio::time::timeout(left, self.target.pod.wait_exit(id)).await.is_err() {
+        if tokio::time::timeout(remaining, self.target.pod.wait_exit(id)).await.is_err() {
             let ctx = self.ctx;
             let pod = self.pod;
             let name = self.container.name;

@@ -12,9 +12,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Waits up to three seconds for peers to acknowledge everything that the pod's exited containers sent.
 pub async fn until_delivered(sandbox: &RuntimePod) {
     let Ok(helper) = sandbox.helper_pid() else { return };
-    let counts = |file| std::fs::read_to_string(format!("/proc/{helper}/net/{file}")).unwrap_or_default();
+    let read_sockstat = |file| std::fs::read_to_string(format!("/proc/{helper}/net/{file}")).unwrap_or_default();
     let delivered = async {
-        while ["sockstat", "sockstat6"].into_iter().any(|file| has_connections(&counts(file))) {
+        while ["sockstat", "sockstat6"].into_iter().any(|file| has_connections(&read_sockstat(file))) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -25,7 +25,8 @@ pub async fn until_delivered(sandbox: &RuntimePod) {
 fn has_connections(sockstat: &str) -> bool {
     sockstat.lines().any(|line| {
         let mut fields = line.split(' ');
-        matches!((fields.next(), fields.next(), fields.next()), (Some("TCP:" | "TCP6:"), Some("inuse"), Some(n)) if n != "0")
+        let first_fields = (fields.next(), fields.next(), fields.next());
+        matches!(first_fields, (Some("TCP:" | "TCP6:"), Some("inuse"), Some(count)) if count != "0")
     })
 }
 

@@ -38,37 +38,41 @@ pub async fn set_up(ctx: &Context, pod: &Pod, volumes: &[ResolvedVolume]) -> Res
             ctx.event(pod, None, true, "IgnoredMountOptions", message).await;
         }
 
-        let VolumeContent::Mounted(wanted) = &volume.content else { continue };
-        let setup_error = |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", wanted.name);
+        let VolumeContent::Mounted(mount_spec) = &volume.content else { continue };
+        let setup_error =
+            |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", mount_spec.name);
 
         // A pod may reference one PVC twice.
-        let sharing: Vec<_> = volumes.iter().filter(|other| other.path == volume.path).collect();
-        if sharing.iter().any(|other| other.content != volume.content) {
+        let same_path_volumes: Vec<_> = volumes.iter().filter(|other| other.path == volume.path).collect();
+        if same_path_volumes.iter().any(|other| other.content != volume.content) {
             return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
-        let volume = ResolvedVolume { read_only: sharing.iter().all(|other| other.read_only), ..volume.clone() };
-        let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
+        let volume =
+            ResolvedVolume { read_only: same_path_volumes.iter().all(|other| other.read_only), ..volume.clone() };
+        let plugin =
+            if matches!(mount_spec.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
 
-        let span = tracing::error_span!("mount", volume = wanted.name);
+        let span = tracing::error_span!("mount", volume = mount_spec.name);
         span.in_scope(|| tracing::debug!(plugin, read_only = volume.read_only, "mounting the volume"));
-        let begun = Instant::now();
-        let mounted = mount(ctx, pod, wanted, volume).instrument(span).await;
-        metrics::volume_mount(plugin, begun, mounted.is_err());
+        let started_at = Instant::now();
+        let mounted = mount(ctx, pod, mount_spec, volume).instrument(span).await;
+        metrics::volume_mount(plugin, started_at, mounted.is_err());
         mounted.map_err(|reason| setup_error(&reason))?;
     }
     Ok(())
 }
 
-async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, volume: ResolvedVolume) -> Result<(), String> {
+async fn mount(ctx: &Context, pod: &Pod, mount_spec: &MountSpec, volume: ResolvedVolume) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
-    let policy = match ctx.deps.mounts.set_up(pod, wanted, volume.read_only).await.map_err(|error| error.to_string())? {
-        Ownership::Unchanged => return Ok(()),
-        Ownership::Apply => context.fs_group_change_policy,
-        Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
-    };
+    let policy =
+        match ctx.deps.mounts.set_up(pod, mount_spec, volume.read_only).await.map_err(|error| error.to_string())? {
+            Ownership::Unchanged => return Ok(()),
+            Ownership::Apply => context.fs_group_change_policy,
+            Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
+        };
     let Some(group) = context.fs_group.and_then(|group| u32::try_from(group).ok()) else { return Ok(()) };
-    let applying = spawn_blocking_step(move || apply_fs_group_to_dir(&volume.path, group, policy.as_deref()));
-    let applied = log_if_slow("fsGroup to be applied to the volume's files", applying).await;
+    let task = spawn_blocking_step(move || apply_fs_group_to_dir(&volume.path, group, policy.as_deref()));
+    let applied = log_if_slow("fsGroup to be applied to the volume's files", task).await;
     applied.map_err(std::io::Error::other).flatten().map_err(|error| format!("apply fsGroup: {error}"))
 }
 

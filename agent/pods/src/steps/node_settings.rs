@@ -121,18 +121,18 @@ async fn allocate_plugin_devices(
 
     let init = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
     let is_init = init.iter().any(|other| other.name == container.name) && !is_sidecar(container);
-    let holder = DeviceOwner { pod: identity(pod).uid, container: container.name.clone(), is_init };
+    let owner = DeviceOwner { pod: identity(pod).uid, container: container.name.clone(), is_init };
 
     for resource in limits.keys() {
         let Some(count @ 1..) = amount(Some(limits), resource) else { continue };
-        let allocation = ctx.deps.devices.allocate(&holder, resource, count as usize).await;
+        let allocation = ctx.deps.devices.allocate(&owner, resource, count as usize).await;
         let Some(allocation) = allocation.map_err(|reason| format!("cannot allocate {resource}: {reason}"))? else {
             continue;
         };
 
         names.extend(cdi::device_names(&allocation));
-        let is_own = |name: &String| container.env.iter().flatten().any(|variable| variable.name == *name);
-        spec.env.extend(allocation.envs.into_iter().filter(|(name, _)| !is_own(name)));
+        let is_set_by_container = |name: &String| container.env.iter().flatten().any(|variable| variable.name == *name);
+        spec.env.extend(allocation.envs.into_iter().filter(|(name, _)| !is_set_by_container(name)));
         for mount in allocation.mounts {
             let source = mount.host_path.into();
             let target = mount.container_path;

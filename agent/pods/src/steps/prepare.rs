@@ -46,15 +46,17 @@ pub async fn sandbox(
     state: &DesiredState,
 ) -> Result<(RuntimePod, Option<Vec<IpAddr>>), SandboxError> {
     let fail = |reason: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {reason}"));
-    has_handler(ctx, pod).await.map_err(fail)?;
+    check_runtime_handler(ctx, pod).await.map_err(fail)?;
+
     let volumes = volumes::resolve_all(pod, ctx.places(&paths.volumes(), state))
         .map_err(|reason| ("FailedMount", format!("MountVolume.SetUp failed: {reason}")))?;
     mounts::set_up(ctx, pod, &volumes).await.map_err(|reason| ("FailedMount", reason))?;
-    let unprepared =
+    let claim_error =
         |reason| ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {reason}"));
     log_if_slow("the DRA drivers to prepare the pod's claims", ctx.deps.claims.prepare(pod))
         .await
-        .map_err(unprepared)?;
+        .map_err(claim_error)?;
+
     let hostname = etc_files::hostname(pod, &ctx.config.node_name);
     let kernel_name = etc_files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
     let mut spec = pod_spec(pod, &kernel_name, &volumes, ctx.config.pod_pids_max);
@@ -62,14 +64,14 @@ pub async fn sandbox(
     spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;
 
-    let unrestored = |error: std::io::Error| fail(format!("restore the containers' files: {error}"));
-    let layers = log_if_slow("the previous pod's files", kept_layers::claim(ctx, pod)).await.map_err(unrestored)?;
+    let restore_error = |error: std::io::Error| fail(format!("restore the containers' files: {error}"));
+    let layers = log_if_slow("the previous pod's files", kept_layers::claim(ctx, pod)).await.map_err(restore_error)?;
     let runtime_pod = metrics::runtime("run_podsandbox", ctx.deps.runtime.create_pod(spec))
         .await
         .map_err(|error| fail(error.to_string()))?;
     if let Some(Err(error)) = layers.map(|dir| std::os::unix::fs::symlink(dir, kept_files::root(&runtime_pod))) {
         runtime_pod.delete().await.map_err(|error| fail(error.to_string()))?;
-        return Err(unrestored(error));
+        return Err(restore_error(error));
     }
 
     if host_network {
@@ -86,22 +88,22 @@ pub async fn sandbox(
 }
 
 /// Checks that this node supports the pod's RuntimeClass handler.
-async fn has_handler(ctx: &Context, pod: &Pod) -> Result<(), String> {
+async fn check_runtime_handler(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.clone());
     let Some(class) = class.filter(|class| !class.is_empty()) else { return Ok(()) };
     let handler = ctx.deps.classes.handler(class).await.map_err(|error| error.to_string())?;
     if HANDLERS.contains(&handler.as_str()) {
         return Ok(());
     }
-    let known = HANDLERS.join(", ");
-    Err(format!("failed to get sandbox runtime: no runtime for {handler:?} is configured; available: {known}"))
+    let available = HANDLERS.join(", ");
+    Err(format!("failed to get sandbox runtime: no runtime for {handler:?} is configured; available: {available}"))
 }
 
 /// Removes the remains of a partly created sandbox, so that creation can be retried.
 pub async fn clear(ctx: &Context, pod: &Pod) {
     let uid = identity(pod).uid;
-    if let Some(left) = ctx.deps.runtime.recover_pod(&uid).await
-        && let Err(error) = left.pod.delete().await
+    if let Some(leftover) = ctx.deps.runtime.recover_pod(&uid).await
+        && let Err(error) = leftover.pod.delete().await
     {
         tracing::warn!("cleaning up a leftover sandbox: {error}");
     }
@@ -166,86 +168,87 @@ async fn tokens(ctx: &Context, pod: &Pod) -> Result<Tokens, String> {
             continue;
         }
 
-        let life_ms = (request.expiration_seconds.max(0) as u64).saturating_mul(1000);
+        let lifetime_ms = (request.expiration_seconds.max(0) as u64).saturating_mul(1000);
         let token = ctx
             .deps
             .tokens
             .service_account_token(request)
             .await
             .map_err(|error| format!("get a service account token: {error}"))?;
-        renew_ms = renew_ms.min(super::token_renewal::renew_at_ms(&token, life_ms, now_ms()));
+        renew_ms = renew_ms.min(super::token_renewal::renew_at_ms(&token, lifetime_ms, now_ms()));
         tokens.insert(key, token);
     }
     Ok((tokens, renew_ms))
 }
 
 /// Writes the pod's projected volumes and `/etc` files. Returns the time of the next token renewal, or `u64::MAX`.
-/// `first` means that no container has run in this sandbox yet. If the `early` request has failed, it is repeated.
+/// `is_first` means that no container has run in this sandbox yet. A failed `prefetched` request is repeated.
 pub async fn files(
     ctx: &Arc<Context>,
     pod: &Arc<Pod>,
     runtime_pod: &RuntimePod,
     ip: Option<&PodIps>,
     paths: &PodPaths,
-    first: bool,
-    early: Option<TokenTask>,
+    is_first: bool,
+    prefetched: Option<TokenTask>,
 ) -> Result<u64, String> {
     // A restarted agent finds its pods before it receives the objects that they reference. The channel closes when the
     // agent stops.
     let _ = ctx.desired.clone().wait_for(|state| state.synced || is_static(pod)).await;
 
-    let early = match early {
+    let prefetched = match prefetched {
         Some(task) => task.await.ok().and_then(Result::ok).filter(|(_, renew_ms)| *renew_ms > now_ms()),
         None => None,
     };
-    let (tokens, renew_ms) = match early {
+    let (tokens, renew_ms) = match prefetched {
         Some(tokens) => tokens,
         None => tokens(ctx, pod).await?,
     };
 
-    let texts = small_files(ctx, pod, ip);
-    let sized = sizes::enforce(ctx, pod, first);
+    let contents = render_etc_files(ctx, pod, ip);
+    let enforce_sizes = sizes::enforce(ctx, pod, is_first);
     let pod = pod.clone();
     let runtime_pod = runtime_pod.clone();
     let paths = paths.clone();
     let ctx = ctx.clone();
     let desired = ctx.now();
-    let situation = ctx.situation(ip);
+    let downward_context = ctx.situation(ip);
     let capacity = ctx.config.capacity;
     let written = spawn_blocking_step(move || {
-        write_small(&paths.dir, &texts)?;
-        let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
+        write_etc_files(&paths.dir, &contents)?;
+        let sources =
+            Sources { pod: &pod, desired: &desired, situation: &downward_context, node: capacity, tokens: &tokens };
         let volumes_dir = paths.volumes();
-        let at = ctx.places(&volumes_dir, &desired);
-        volume_files::write(&sources, &runtime_pod, at, first)?;
+        let roots = ctx.places(&volumes_dir, &desired);
+        volume_files::write(&sources, &runtime_pod, roots, is_first)?;
 
-        let volumes = volumes::resolve_all(&pod, at).unwrap_or_default();
+        let volumes = volumes::resolve_all(&pod, roots).unwrap_or_default();
         if ctx.config.exposes_volumes
-            && let Err(error) = exposed::add_pod(at.kubelet, &identity(&pod).uid, &paths.dir)
+            && let Err(error) = exposed::add_pod(roots.kubelet, &identity(&pod).uid, &paths.dir)
         {
             tracing::warn!("backup tools will not find this pod in the kubelet directory: {error}");
         }
         for volume in volumes.iter().filter(|_| ctx.config.exposes_volumes) {
-            if let Err(error) = exposed::add(&pod, &paths.dir, volume, at) {
+            if let Err(error) = exposed::add(&pod, &paths.dir, volume, roots) {
                 tracing::warn!(volume = %volume.path.display(), "backup tools will not find this volume: {error}");
             }
         }
 
-        if first { apply_fs_group(&pod, &desired, at) } else { Ok(()) }
+        if is_first { apply_fs_group(&pod, &desired, roots) } else { Ok(()) }
     });
 
     log_if_slow("the file systems of the pod's volumes", written)
         .await
         .map_err(|error| format!("the file writing task failed: {error}"))??;
-    sized.await;
+    enforce_sizes.await;
     Ok(renew_ms)
 }
 
-type Texts = Vec<(&'static str, String)>;
+type EtcFiles = Vec<(&'static str, String)>;
 
-fn small_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> Texts {
+fn render_etc_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> EtcFiles {
     let config = &ctx.config;
-    let situation: DownwardContext = ctx.situation(ip);
+    let downward_context: DownwardContext = ctx.situation(ip);
     let hostname = etc_files::hostname(pod, &config.node_name);
     let host_file = fs::read_to_string("/etc/hosts").unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -254,15 +257,15 @@ fn small_files(ctx: &Context, pod: &Pod, ip: Option<&PodIps>) -> Texts {
         etc_files::resolver(&spec, namespace, &config.cluster_dns, &config.cluster_domain, &ctx.host_resolver());
 
     vec![
-        ("hosts", etc_files::hosts(pod, &hostname, &config.cluster_domain, &situation.pod_ips, &host_file)),
+        ("hosts", etc_files::hosts(pod, &hostname, &config.cluster_domain, &downward_context.pod_ips, &host_file)),
         ("hostname", format!("{hostname}\n")),
         ("resolv.conf", resolver.text()),
     ]
 }
 
-fn write_small(dir: &Path, texts: &Texts) -> Result<(), String> {
+fn write_etc_files(dir: &Path, contents: &EtcFiles) -> Result<(), String> {
     private::dir(dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
-    for (name, text) in texts {
+    for (name, text) in contents {
         let file = dir.join(name);
         // Write in place, because a running container has this file bind-mounted.
         if atomic::has_content(&file, text.as_bytes()) {
@@ -277,26 +280,29 @@ fn write_small(dir: &Path, texts: &Texts) -> Result<(), String> {
 
 /// Applies `fsGroup` to persistent volumes. This happens only once, and not while another pod uses the volume, because
 /// a running program may depend on stricter permissions.
-fn apply_fs_group(pod: &Pod, state: &DesiredState, at: VolumeRoots<'_>) -> Result<(), String> {
+fn apply_fs_group(pod: &Pod, state: &DesiredState, roots: VolumeRoots<'_>) -> Result<(), String> {
     let Some(group) = fs_group(pod) else { return Ok(()) };
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
 
-    let lasts = |volume: &ResolvedVolume| {
+    let is_writable_persistent = |volume: &ResolvedVolume| {
         matches!(volume.content, VolumeContent::Persistent | VolumeContent::Local(_)) && !volume.read_only
     };
 
-    let runs = |other: &&Arc<Pod>| other.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-    let others = state.pods.values().filter(runs).filter(|other| other.metadata.uid != pod.metadata.uid);
+    let is_running =
+        |other: &&Arc<Pod>| other.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    let others = state.pods.values().filter(is_running).filter(|other| other.metadata.uid != pod.metadata.uid);
     let in_use: Vec<ResolvedVolume> =
-        others.flat_map(|other| volumes::resolve_all(other, at).unwrap_or_default()).collect();
-    let is_free = |volume: &ResolvedVolume| !in_use.iter().any(|used| used.path == volume.path);
+        others.flat_map(|other| volumes::resolve_all(other, roots).unwrap_or_default()).collect();
+    let is_unused = |volume: &ResolvedVolume| !in_use.iter().any(|used| used.path == volume.path);
 
-    volumes::resolve_all(pod, at)?.into_iter().filter(lasts).filter(is_free).try_for_each(|volume| {
-        let setup_error =
-            |error| format!("MountVolume.SetUp failed for volume {:?} : apply fsGroup: {error}", volume.name);
-        apply_fs_group_to_dir(&volume.path, group, policy).map_err(setup_error)
-    })
+    volumes::resolve_all(pod, roots)?.into_iter().filter(is_writable_persistent).filter(is_unused).try_for_each(
+        |volume| {
+            let setup_error =
+                |error| format!("MountVolume.SetUp failed for volume {:?} : apply fsGroup: {error}", volume.name);
+            apply_fs_group_to_dir(&volume.path, group, policy).map_err(setup_error)
+        },
+    )
 }
 
 /// Whether the content or size of any of the pod's volumes depends on API objects.

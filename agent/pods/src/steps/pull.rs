@@ -15,7 +15,7 @@ use crate::traits::{EnsuredImage, ImageError, PullPolicy};
 /// Delay before the first progress event. It doubles each time, because pod events are rate-limited.
 const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(5);
 /// Approximate ratio of the total disk usage (compressed plus unpacked) to the compressed size.
-const GROWTH: u64 = 4;
+const DISK_USAGE_FACTOR: u64 = 4;
 
 /// An image pull for one container.
 pub struct ImagePull<'a> {
@@ -31,21 +31,21 @@ impl ImagePull<'_> {
     /// Returns the image and the final progress.
     pub async fn run(&self) -> Result<(EnsuredImage, PullProgress), ImageError> {
         let progress = watch::Sender::new(PullProgress::default());
-        let tenant =
+        let filter =
             self.ctx.deps.images.destination_filter(self.pod.metadata.namespace.as_deref().unwrap_or_default());
-        let mut pulled = std::pin::pin!(on_behalf_of(tenant, self.pull_freeing_space(&progress)));
-        let mut pause = FIRST_PROGRESS_DELAY;
+        let mut pulled = std::pin::pin!(on_behalf_of(filter, self.pull_freeing_space(&progress)));
+        let mut delay = FIRST_PROGRESS_DELAY;
 
         loop {
-            let outcome = tokio::time::timeout(pause, &mut pulled).await;
-            let now = *progress.borrow();
+            let outcome = tokio::time::timeout(delay, &mut pulled).await;
+            let latest = *progress.borrow();
             if let Ok(outcome) = outcome {
-                return Ok((outcome?, now));
+                return Ok((outcome?, latest));
             }
-            if let Some(how_far) = progress_text(now) {
-                let message = format!("Pulling image {:?}: {how_far}", self.image);
+            if let Some(text) = progress_text(latest) {
+                let message = format!("Pulling image {:?}: {text}", self.image);
                 self.ctx.event(self.pod, Some(self.container), false, "Pulling", message).await;
-                pause *= 2;
+                delay *= 2;
             }
         }
     }
@@ -74,9 +74,9 @@ impl ImagePull<'_> {
         let ctx = self.ctx.clone();
         let work = move || {
             let images = ctx.deps.runtime.images();
-            let before = images.list().len();
+            let count_before = images.list().len();
             gc::remove_images(images, &|| ctx.now(), &|| images.has_space(bytes));
-            images.list().len() < before
+            images.list().len() < count_before
         };
         tokio::task::spawn_blocking(work).await.unwrap_or(false)
     }
@@ -85,9 +85,10 @@ impl ImagePull<'_> {
 /// The free space to reach before each retry: an estimate first, then the maximum. Empty if the image could not fit
 /// even with all others removed.
 fn space_targets(needed_bytes: u64, stored_bytes: u64, has_space: impl Fn(u64) -> bool) -> Vec<u64> {
-    let is_hopeless =
-        needed_bytes.checked_sub(stored_bytes.saturating_mul(GROWTH)).is_some_and(|rest| !has_space(rest));
-    if is_hopeless { Vec::new() } else { vec![needed_bytes.saturating_mul(GROWTH), u64::MAX] }
+    let cannot_fit = needed_bytes
+        .checked_sub(stored_bytes.saturating_mul(DISK_USAGE_FACTOR))
+        .is_some_and(|shortfall| !has_space(shortfall));
+    if cannot_fit { Vec::new() } else { vec![needed_bytes.saturating_mul(DISK_USAGE_FACTOR), u64::MAX] }
 }
 
 /// Formats the progress. `None` until the total size is known.

@@ -8,8 +8,8 @@ use crate::context::Context;
 use crate::storage::quota;
 use crate::volumes::claim;
 
-/// The volume directories must exist. The event is emitted only if `first` is set.
-pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
+/// The volume directories must exist. The event is emitted only if `is_first` is set.
+pub async fn enforce(ctx: &Context, pod: &Pod, is_first: bool) {
     let desired = ctx.now();
     for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let bound = claim(pod, volume).and_then(|(key, _)| desired.volumes.get(&key));
@@ -20,7 +20,7 @@ pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
         let path = ctx.config.volumes_dir.join(local.directory);
         let size = size_bytes(spec).unsigned_abs();
         if let Ok(Err(reason)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
-            && first
+            && is_first
         {
             let message = format!("The volume {:?} can grow beyond its size: {reason}", volume.name);
             ctx.event(pod, None, false, "VolumeSizeNotEnforced", message).await;

@@ -35,7 +35,7 @@ use crate::traits::{EnsuredImage, PullPolicy};
 use crate::volumes::{self, ResolvedVolume, VolumeContent};
 
 /// How long a pod waits for its fencing lease before an event reports it.
-const LEASE_LATE: Duration = Duration::from_secs(5);
+const LEASE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The context for starting a container.
 #[derive(Clone)]
@@ -142,7 +142,7 @@ impl ContainerStarter {
             self.event(container, false, "Pulling", format!("Pulling image {image:?}")).await;
         }
 
-        let pull_start = Instant::now();
+        let pull_started_at = Instant::now();
         let configs = self.pull_configs();
         let pull =
             ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
@@ -153,19 +153,19 @@ impl ContainerStarter {
         };
 
         match ensured {
-            Ok((found, progress)) => {
-                let message = if found.present {
+            Ok((ready_image, progress)) => {
+                let message = if ready_image.present {
                     format!("Container image {image:?} already present on machine")
                 } else {
                     format!(
                         "Successfully pulled image {image:?} in {:.0?}. Image size: {} bytes.{}",
-                        pull_start.elapsed(),
-                        found.size_bytes,
+                        pull_started_at.elapsed(),
+                        ready_image.size_bytes,
                         peer_summary(progress)
                     )
                 };
                 self.event(container, false, "Pulled", message).await;
-                Ok(found)
+                Ok(ready_image)
             }
             Err(error) => {
                 self.event(container, true, error.event(), error.to_string()).await;
@@ -208,17 +208,17 @@ impl ContainerStarter {
         let config = &self.ctx.config;
         admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
 
-        let situation = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_ref());
-        let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
+        let downward_context = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_ref());
+        let env = environment(&self.pod, container, &self.ctx.now(), &downward_context, config.capacity)
             .map_err(StartError::Config)?;
 
         let volumes_dir = self.paths.volumes();
-        let now = self.ctx.now();
+        let desired = self.ctx.now();
         let mut volumes =
-            volumes::resolve_all(&self.pod, self.ctx.places(&volumes_dir, &now)).map_err(StartError::Config)?;
+            volumes::resolve_all(&self.pod, self.ctx.places(&volumes_dir, &desired)).map_err(StartError::Config)?;
         self.volume_images(container, &mut volumes).await?;
 
-        let parts = ContainerInputs {
+        let inputs = ContainerInputs {
             pod: &self.pod,
             container,
             attempt,
@@ -229,32 +229,34 @@ impl ContainerStarter {
             node: config.capacity,
             seccomp_default: config.bounds.seccomp_default,
         };
-        let mut spec = parts.spec().map_err(StartError::Config)?;
+        let mut spec = inputs.spec().map_err(StartError::Config)?;
         self.add_node_settings(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
 
-        let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
+        let run_error = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         // A container that continues with its files has filled its volumes, and may have emptied them since.
         if !docker::keeps_files(&self.pod) || kept_files::image_id(&self.sandbox, container).is_none() {
             copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &volumes)
                 .await
-                .map_err(failed)?;
+                .map_err(run_error)?;
         }
 
-        if let Some(old) = attempt.checked_sub(2) {
+        if let Some(expired_attempt) = attempt.checked_sub(2) {
             let name = container.name.clone();
-            keep_logs(&self.ctx, &self.pod, &self.paths, move |file| file.container == name && file.attempt <= old)
-                .await;
+            keep_logs(&self.ctx, &self.pod, &self.paths, move |file| {
+                file.container == name && file.attempt <= expired_attempt
+            })
+            .await;
         }
 
-        self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
+        self.prepare_files(container, attempt).map_err(|error| run_error(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
 
         self.wait_for_lease().await?;
         if docker::keeps_files(&self.pod) {
             let restored = kept_files::attach(&self.sandbox, container, attempt, &image.id).await;
-            restored.map_err(|error| failed(format!("restore the container's files: {error}")))?;
+            restored.map_err(|error| run_error(format!("restore the container's files: {error}")))?;
         }
 
         let starting = log_if_slow("the container's mounts and process", self.sandbox.start_container(spec));
@@ -265,7 +267,7 @@ impl ContainerStarter {
                 skiff_runtime::Error::NotFound { kind: "image", .. } => {
                     StartError::Image { reason: "ErrImagePull", message: error.to_string() }
                 }
-                error => failed(error.to_string()),
+                error => run_error(error.to_string()),
             });
         }
 
@@ -307,12 +309,12 @@ impl ContainerStarter {
 
         let armed = self.ctx.lease_holder(&self.pod).may_start(&self.sandbox);
         let mut armed = std::pin::pin!(self.cancel.run_until_cancelled(armed));
-        let Ok(in_time) = tokio::time::timeout(LEASE_LATE, &mut armed).await else {
+        let Ok(result) = tokio::time::timeout(LEASE_WARNING_DELAY, &mut armed).await else {
             let reason = "The pod is fenced, and the leader has not granted this node a lease yet";
             self.ctx.event(&self.pod, None, true, "WaitingForLease", reason.into()).await;
             return armed.await.ok_or(StartError::Cancelled);
         };
-        in_time.ok_or(StartError::Cancelled)
+        result.ok_or(StartError::Cancelled)
     }
 
     /// The probe and hook target for the container.
@@ -332,9 +334,9 @@ impl ContainerStarter {
         fs::set_permissions(&message, PermissionsExt::from_mode(0o666))?;
 
         if attempt >= 2 {
-            let old = self.paths.log(&container.name, attempt - 2);
-            let name = old.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            for entry in old.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten() {
+            let expired_log = self.paths.log(&container.name, attempt - 2);
+            let name = expired_log.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+            for entry in expired_log.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten() {
                 if entry.file_name().to_string_lossy().starts_with(&name) {
                     let _ = fs::remove_file(entry.path());
                 }
@@ -364,11 +366,11 @@ pub async fn keep_logs(
     paths: &PodPaths,
     is_selected: impl Fn(&LogFile) -> bool + Send + 'static,
 ) {
-    let kept = ctx.config.kept_logs.clone();
+    let kept_logs = ctx.config.kept_logs.clone();
     let pod = pod.clone();
     let logs = paths.logs.clone();
 
-    let moved = logging::spawn_blocking_step(move || kept.keep(&pod, &logs, is_selected)).await;
+    let moved = logging::spawn_blocking_step(move || kept_logs.keep(&pod, &logs, is_selected)).await;
     if let Err(error) = moved.map_err(std::io::Error::other).flatten() {
         tracing::warn!(logs = %paths.logs.display(), "cannot keep these logs, so they are deleted: {error}");
     }

@@ -21,36 +21,41 @@ type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
 /// Writes each volume even if another fails, so that a running pod still gets a new token when one of its ConfigMaps is
 /// gone. Returns the first error.
 ///
-/// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
-pub fn write(sources: &Sources<'_>, sandbox: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
-    let volumes = volumes::resolve_all(sources.pod, at)?;
+/// `is_first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
+pub fn write(
+    sources: &Sources<'_>,
+    sandbox: &RuntimePod,
+    roots: VolumeRoots<'_>,
+    is_first: bool,
+) -> Result<(), String> {
+    let volumes = volumes::resolve_all(sources.pod, roots)?;
     let rendered = render(sources, &volumes);
     let points = mount_points::by_volume(sources.pod);
     let group = fs_group(sources.pod);
 
     let write = |volume: &ResolvedVolume| {
-        if first {
+        if is_first {
             volumes::create(volume, group)?;
         }
-        let dir = reachable(volume, sandbox)?;
-        if first && volume.content == VolumeContent::Empty && volume.tmpfs.is_some() && group.is_some() {
+        let dir = accessible_path(volume, sandbox)?;
+        if is_first && volume.content == VolumeContent::Empty && volume.tmpfs.is_some() && group.is_some() {
             volumes::set_group_and_mode(&dir, group, 0o1777).map_err(|error| error.to_string())?;
         }
         let Some(files) = rendered.get(volume.name.as_str()) else { return Ok(()) };
         atomic::write(&dir, files.as_ref()?, group).map_err(|error| error.to_string())?;
-        make_mount_points(&dir, points.get(volume.name.as_str()), &rendered)
+        create_mount_points(&dir, points.get(volume.name.as_str()), &rendered)
     };
 
-    let named = |volume: &ResolvedVolume| {
-        let started = Instant::now();
+    let write_and_record = |volume: &ResolvedVolume| {
+        let started_at = Instant::now();
         let written = write(volume);
-        if let Some(plugin) = plugin(sources.pod, volume).filter(|_| first) {
-            metrics::volume_mount(plugin, started, written.is_err());
+        if let Some(plugin) = plugin(sources.pod, volume).filter(|_| is_first) {
+            metrics::volume_mount(plugin, started_at, written.is_err());
         }
         written.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))
     };
 
-    volumes.iter().map(named).fold(Ok(()), Result::and)
+    volumes.iter().map(write_and_record).fold(Ok(()), Result::and)
 }
 
 /// The kubelet's name for the kind of a volume that is set up here.
@@ -96,7 +101,7 @@ pub fn render<'a>(sources: &Sources<'a>, resolved: &[ResolvedVolume]) -> Rendere
     rendered.collect()
 }
 
-fn make_mount_points(
+fn create_mount_points(
     dir: &std::path::Path,
     points: Option<&BTreeSet<MountPoint>>,
     rendered: &Rendered<'_>,
@@ -110,7 +115,7 @@ fn make_mount_points(
 }
 
 /// The path through which the agent reaches a volume. In-memory volumes are in the helper's mount namespace.
-fn reachable(volume: &ResolvedVolume, sandbox: &RuntimePod) -> Result<PathBuf, String> {
+fn accessible_path(volume: &ResolvedVolume, sandbox: &RuntimePod) -> Result<PathBuf, String> {
     match volume.tmpfs {
         Some(_) => sandbox.through_helper(&volume.path).map_err(|error| error.to_string()),
         None => Ok(volume.path.clone()),

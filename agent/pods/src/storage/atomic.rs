@@ -40,9 +40,9 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
         return Ok(false);
     }
 
-    let name = fresh(dir);
-    own_dir(dir, group)?;
-    if let Err(error) = fill(&dir.join(&name), files, group) {
+    let name = unused_dir_name(dir);
+    set_dir_ownership(dir, group)?;
+    if let Err(error) = write_files(&dir.join(&name), files, group) {
         // Each retry would leave another copy.
         let _ = skiff_tree::remove_dir_all(dir.join(&name));
         return Err(error);
@@ -60,17 +60,17 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
     Ok(true)
 }
 
-fn fill(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
+fn write_files(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
     fs::create_dir(dir)?;
-    own_dir(dir, group)?;
+    set_dir_ownership(dir, group)?;
 
     for (path, file) in files {
-        let path = clean(path);
+        let path = normalize(path);
         let missing: Vec<_> =
             path.ancestors().skip(1).map(|parent| dir.join(parent)).take_while(|parent| !parent.is_dir()).collect();
         for parent in missing.iter().rev() {
             fs::create_dir(parent)?;
-            own_dir(parent, group)?;
+            set_dir_ownership(parent, group)?;
         }
         let target = dir.join(path);
         fs::write(&target, &file.bytes)?;
@@ -81,18 +81,18 @@ fn fill(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
 }
 
 /// Sets a directory's group and mode, whatever the agent's umask is.
-fn own_dir(dir: &Path, group: Option<u32>) -> io::Result<()> {
+fn set_dir_ownership(dir: &Path, group: Option<u32>) -> io::Result<()> {
     chown(dir, None, group)?;
     fs::set_permissions(dir, PermissionsExt::from_mode(0o755 | group.map_or(0, |_| libc::S_ISGID)))
 }
 
 /// Creates the visible links for top-level names, and removes stale ones.
 fn update_links(dir: &Path, files: &Files<'_>) -> io::Result<()> {
-    let wanted: std::collections::BTreeSet<PathBuf> = files
+    let top_level_names: std::collections::BTreeSet<PathBuf> = files
         .keys()
-        .filter_map(|path| clean(path).components().next().map(|part| PathBuf::from(part.as_os_str())))
+        .filter_map(|path| normalize(path).components().next().map(|part| PathBuf::from(part.as_os_str())))
         .collect();
-    for name in &wanted {
+    for name in &top_level_names {
         let link = dir.join(name);
         if fs::symlink_metadata(&link).is_err() {
             symlink(Path::new(DATA).join(name), link)?;
@@ -102,54 +102,54 @@ fn update_links(dir: &Path, files: &Files<'_>) -> io::Result<()> {
     for entry in fs::read_dir(dir)?.flatten() {
         let name = PathBuf::from(entry.file_name());
         // Entries that are not links are mount points (`mount_points`).
-        let is_ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
-        if is_ours && !wanted.contains(&name) {
+        let is_visible_link = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
+        if is_visible_link && !top_level_names.contains(&name) {
             fs::remove_file(entry.path())?;
         }
     }
     Ok(())
 }
 
-fn fresh(dir: &Path) -> String {
+fn unused_dir_name(dir: &Path) -> String {
     (0u64..)
         .map(|number| format!("..{number}"))
         .find(|name| fs::symlink_metadata(dir.join(name)).is_err())
         .unwrap_or_default()
 }
 
-fn clean(path: &str) -> PathBuf {
+fn normalize(path: &str) -> PathBuf {
     Path::new(path).components().filter(|part| matches!(part, std::path::Component::Normal(_))).collect()
 }
 
 /// Whether `base` has exactly these files. It reads one at a time.
 fn has_files(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
-    let mut wanted: BTreeMap<PathBuf, &File<'_>> =
-        files.iter().map(|(path, file)| (base.join(clean(path)), file)).collect();
+    let mut expected: BTreeMap<PathBuf, &File<'_>> =
+        files.iter().map(|(path, file)| (base.join(normalize(path)), file)).collect();
 
-    let mut todo = vec![base.to_owned()];
-    while let Some(next) = todo.pop() {
+    let mut pending_dirs = vec![base.to_owned()];
+    while let Some(next) = pending_dirs.pop() {
         for entry in fs::read_dir(next)?.flatten() {
             let path = entry.path();
             let metadata = entry.metadata()?;
             if metadata.is_dir() {
-                todo.push(path);
+                pending_dirs.push(path);
                 continue;
             }
 
-            let Some(file) = wanted.remove(&path) else { return Ok(false) };
+            let Some(file) = expected.remove(&path) else { return Ok(false) };
             if metadata.mode() & 0o777 != file.mode_with(group) || !has_content(&path, &file.bytes) {
                 return Ok(false);
             }
         }
     }
-    Ok(wanted.is_empty())
+    Ok(expected.is_empty())
 }
 
 /// Whether a file has this content. The read is bounded, even if a container has enlarged the file.
 pub fn has_content(path: &Path, content: &[u8]) -> bool {
-    let mut found = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(content.len() as u64 + 1).read_to_end(&mut found));
-    read.is_ok() && found == content
+    let mut actual = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(content.len() as u64 + 1).read_to_end(&mut actual));
+    read.is_ok() && actual == content
 }
 
 #[cfg(test)]

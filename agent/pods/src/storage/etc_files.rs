@@ -30,16 +30,16 @@ const KERNEL_NAME_CHARS_MAX: usize = 64;
 
 /// The kernel hostname, which is the FQDN if `setHostnameAsFQDN` is set.
 pub fn kernel_hostname(pod: &Pod, hostname: &str, domain: &str) -> Result<String, String> {
-    let is_wanted = pod
+    let should_use_fqdn = pod
         .spec
         .as_ref()
         .is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true) && spec.host_network != Some(true));
-    match fqdn(pod, hostname, domain).filter(|_| is_wanted) {
-        Some(full) if full.len() > KERNEL_NAME_CHARS_MAX => Err(format!(
-            "Failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({KERNEL_NAME_CHARS_MAX} characters is the max, {} characters requested)",
-            full.len()
+    match fqdn(pod, hostname, domain).filter(|_| should_use_fqdn) {
+        Some(full_name) if full_name.len() > KERNEL_NAME_CHARS_MAX => Err(format!(
+            "Failed to construct FQDN from pod hostname and cluster domain, FQDN {full_name} is too long ({KERNEL_NAME_CHARS_MAX} characters is the max, {} characters requested)",
+            full_name.len()
         )),
-        Some(full) => Ok(full),
+        Some(full_name) => Ok(full_name),
         None => Ok(hostname.to_owned()),
     }
 }
@@ -68,7 +68,7 @@ pub fn hosts(pod: &Pod, hostname: &str, domain: &str, pod_ips: &[String], host_f
         }
         for ip in pod_ips {
             match fqdn(pod, hostname, domain) {
-                Some(full) => text.push_str(&format!("{ip}\t{full}\t{hostname}\n")),
+                Some(full_name) => text.push_str(&format!("{ip}\t{full_name}\t{hostname}\n")),
                 None => text.push_str(&format!("{ip}\t{hostname}\n")),
             }
         }
@@ -178,22 +178,22 @@ pub fn resolver(
     host: &ResolvConf,
 ) -> ResolvConf {
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let cluster = match policy {
+    let uses_cluster_dns = match policy {
         "ClusterFirst" => spec.host_network != Some(true),
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
 
-    let mut resolver = if cluster && !cluster_dns.is_empty() {
+    let mut resolver = if uses_cluster_dns && !cluster_dns.is_empty() {
         let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
-        let own_searches = if options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
+        let cluster_searches = if options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
             vec![format!("{namespace}.search.{domain}")]
         } else {
             vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()]
         };
         ResolvConf {
             nameservers: cluster_dns.to_vec(),
-            searches: own_searches.into_iter().chain(host.searches.iter().cloned()).collect(),
+            searches: cluster_searches.into_iter().chain(host.searches.iter().cloned()).collect(),
             options: vec!["ndots:5".into()],
             ..ResolvConf::default()
         }

@@ -31,31 +31,31 @@ fn record(dir: &Path, name: &str, target: &Path) -> io::Result<()> {
 }
 
 /// The kubelet's path for a volume, below `pods/UID/volumes`.
-fn path(pod: &Pod, resolved: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String> {
-    let bound = || {
+fn path(pod: &Pod, resolved: &ResolvedVolume, roots: VolumeRoots<'_>) -> Option<String> {
+    let bound_volume_name = || {
         let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == resolved.name)?;
-        at.volumes.get(&claim(pod, volume)?.0)?.metadata.name.clone()
+        roots.volumes.get(&claim(pod, volume)?.0)?.metadata.name.clone()
     };
     match resolved.content {
         VolumeContent::Empty if resolved.tmpfs.is_none() => Some(format!("kubernetes.io~empty-dir/{}", resolved.name)),
-        VolumeContent::Local(_) => Some(format!("kubernetes.io~local-volume/{}", bound()?)),
+        VolumeContent::Local(_) => Some(format!("kubernetes.io~local-volume/{}", bound_volume_name()?)),
         // The PersistentVolumes of `local-path` have a CSI source.
-        VolumeContent::Persistent => Some(format!("kubernetes.io~csi/{}/mount", bound()?)),
+        VolumeContent::Persistent => Some(format!("kubernetes.io~csi/{}/mount", bound_volume_name()?)),
         _ => None,
     }
 }
 
 /// Mounts a volume, unless it is mounted. `dir` is the pod's directory.
-pub fn add(pod: &Pod, dir: &Path, volume: &ResolvedVolume, at: VolumeRoots<'_>) -> io::Result<()> {
-    let (Some(path), Some(uid)) = (path(pod, volume, at), &pod.metadata.uid) else { return Ok(()) };
-    let target = at.kubelet.0.join("pods").join(uid).join("volumes").join(path);
-    let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
+pub fn add(pod: &Pod, dir: &Path, volume: &ResolvedVolume, roots: VolumeRoots<'_>) -> io::Result<()> {
+    let (Some(path), Some(uid)) = (path(pod, volume, roots), &pod.metadata.uid) else { return Ok(()) };
+    let target = roots.kubelet.0.join("pods").join(uid).join("volumes").join(path);
+    let inode = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()));
     if Some(inode(&volume.path)?) == inode(&target).ok() {
         return Ok(());
     }
 
     // Sharing the directory later would cover this mount with a copy.
-    at.kubelet.share().map_err(io::Error::other)?;
+    roots.kubelet.share().map_err(io::Error::other)?;
     record(dir, &volume.name, &target)?;
     fs::create_dir_all(&target)?;
 
@@ -71,8 +71,8 @@ pub fn remove(kubelet: &KubeletDir, dir: &Path) {
         let Ok(target) = record.path().read_link() else { continue };
         while umount2(&target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
         let pods = kubelet.0.join("pods");
-        for empty in target.ancestors().take_while(|dir| dir.starts_with(&pods) && *dir != pods) {
-            let _ = fs::remove_dir(empty);
+        for parent in target.ancestors().take_while(|dir| dir.starts_with(&pods) && *dir != pods) {
+            let _ = fs::remove_dir(parent);
         }
         let _ = fs::remove_file(record.path());
     }

@@ -14,20 +14,20 @@ use skiff_tree::{Handle, Step, Walk};
 /// Recursively changes a directory's group. `policy` is the pod's `fsGroupChangePolicy`.
 pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {
     let root = File::open(dir)?;
-    let found = root.metadata()?;
-    if policy == Some("OnRootMismatch") && change(found.gid(), found.mode(), group).is_none() {
+    let metadata = root.metadata()?;
+    if policy == Some("OnRootMismatch") && required_mode(metadata.gid(), metadata.mode(), group).is_none() {
         return Ok(());
     }
 
-    if found.is_dir() {
-        apply_below(root.try_clone()?.into(), group)?;
+    if metadata.is_dir() {
+        apply_to_descendants(root.try_clone()?.into(), group)?;
     }
     apply(&root.into(), group)
 }
 
 /// The new mode for a file, or `None` if it needs no change. Devices are skipped so that the group gains no access, and
 /// links have no mode.
-fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
+fn required_mode(gid: u32, mode: u32, group: u32) -> Option<u32> {
     let extra_bits = match mode & libc::S_IFMT {
         libc::S_IFLNK | libc::S_IFBLK | libc::S_IFCHR => return None,
         libc::S_IFDIR => 0o2770,
@@ -36,7 +36,7 @@ fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
     (gid != group || mode & extra_bits != extra_bits).then_some(mode & 0o7777 | extra_bits)
 }
 
-fn apply_below(root: Handle, group: u32) -> io::Result<()> {
+fn apply_to_descendants(root: Handle, group: u32) -> io::Result<()> {
     let mut walk = Walk::default();
     walk.enter(OsString::new(), root)?;
 
@@ -53,9 +53,9 @@ fn apply_below(root: Handle, group: u32) -> io::Result<()> {
 }
 
 fn apply(file: &Handle, group: u32) -> io::Result<()> {
-    let found = file.metadata()?;
+    let metadata = file.metadata()?;
     let path = file.path();
-    let Some(mode) = change(found.gid(), found.mode(), group) else { return Ok(()) };
+    let Some(mode) = required_mode(metadata.gid(), metadata.mode(), group) else { return Ok(()) };
     chown(&path, None, Some(group))?;
     fs::set_permissions(&path, PermissionsExt::from_mode(mode))
 }
@@ -78,8 +78,9 @@ mod tests {
 
     #[test]
     fn grants_group_read_and_write() {
-        let check =
-            |gid: u32, mode: u32, expect: Option<u32>| assert_eq!(change(gid, mode, 7), expect, "{gid} {mode:o}");
+        let check = |gid: u32, mode: u32, expect: Option<u32>| {
+            assert_eq!(required_mode(gid, mode, 7), expect, "{gid} {mode:o}")
+        };
         check(0, libc::S_IFREG | 0o404, Some(0o664));
         check(0, libc::S_IFREG | 0o660, Some(0o660));
         check(7, libc::S_IFREG | 0o660, None);

@@ -118,29 +118,30 @@ impl StorageLimits {
 
     /// The eviction message for the first exceeded limit, in the kubelet's wording.
     fn exceeded_limit(&self, usage: &StorageUsage) -> Option<String> {
-        let over = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
+        let exceeds = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
         let used = |usages: &BTreeMap<String, DiskUsage>, name: &str| usages.get(name).map_or(0, |usage| usage.bytes);
 
         for (name, limit) in &self.volumes {
-            if let Some(limit) = limit.as_ref().filter(|limit| over(used(&usage.volumes, name), limit)) {
+            if let Some(limit) = limit.as_ref().filter(|limit| exceeds(used(&usage.volumes, name), limit)) {
                 return Some(format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "));
             }
         }
 
-        if let Some(limit) = self.pod.as_ref().filter(|limit| over(usage.total().bytes, limit)) {
+        if let Some(limit) = self.pod.as_ref().filter(|limit| exceeds(usage.total().bytes, limit)) {
             return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "));
         }
 
-        let (name, limit) = self.containers.iter().find(|(name, limit)| over(used(&usage.containers, name), limit))?;
+        let (name, limit) =
+            self.containers.iter().find(|(name, limit)| exceeds(used(&usage.containers, name), limit))?;
         Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "))
     }
 
     /// Waits until the pod exceeds a limit, and returns the eviction message.
     pub async fn wait_until_exceeded(self, sandbox: RuntimePod, paths: PodPaths) -> String {
         let mut measured_us = 0;
-        let mut pause = POLL_INTERVAL;
+        let mut interval = POLL_INTERVAL;
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(interval).await;
             let used_us = sandbox.cpu_usage_us();
             if used_us > 0 && used_us == measured_us {
                 continue;
@@ -149,7 +150,7 @@ impl StorageLimits {
             let limits = self.clone();
             let sandbox = sandbox.clone();
             let paths = paths.clone();
-            let started = Instant::now();
+            let started_at = Instant::now();
             let measure =
                 move || StorageUsage::measure(limits.volumes.iter().map(|(name, _)| name.as_str()), &sandbox, &paths);
             let usage = tokio::task::spawn_blocking(measure).await;
@@ -158,7 +159,7 @@ impl StorageLimits {
             }
 
             measured_us = used_us;
-            pause = POLL_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
+            interval = POLL_INTERVAL.max(started_at.elapsed() * PAUSE_FACTOR);
         }
     }
 }

@@ -34,16 +34,17 @@ pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
         let mounts: BTreeMap<_, _> = mounts.collect();
 
         // In this order, parents precede nested mounts.
-        let mut around: Vec<(&PathBuf, &VolumeMount)> = Vec::new();
+        let mut enclosing: Vec<(&PathBuf, &VolumeMount)> = Vec::new();
         for (path, mount) in &mounts {
-            while around.pop_if(|(outer, _)| !path.starts_with(outer)).is_some() {}
-            let nearest = around.last().filter(|(_, outer)| outer.sub_path.is_none() && outer.sub_path_expr.is_none());
+            while enclosing.pop_if(|(outer, _)| !path.starts_with(outer)).is_some() {}
+            let nearest =
+                enclosing.last().filter(|(_, outer)| outer.sub_path.is_none() && outer.sub_path_expr.is_none());
             if let Some((outer_path, outer)) = nearest {
                 let path = path.strip_prefix(outer_path).unwrap_or(path).to_owned();
                 let point = MountPoint { path, volume: mount.name.clone(), part: mount.sub_path.clone() };
                 points.entry(outer.name.as_str()).or_default().insert(point);
             }
-            around.push((path, mount));
+            enclosing.push((path, mount));
         }
     }
     points

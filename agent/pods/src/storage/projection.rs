@@ -113,61 +113,61 @@ impl<'a> Output<'a, '_> {
 impl<'a> Sources<'a> {
     /// Renders a volume's files, charging each to `budget`.
     pub fn render(&self, volume: &'a Volume, budget: &Budget) -> Result<Files<'a>, String> {
-        let mut out = Output { files: Files::new(), default_mode: 0o644, budget };
+        let mut output = Output { files: Files::new(), default_mode: 0o644, budget };
         if let Some(source) = &volume.config_map {
-            out.default_mode = source.default_mode.unwrap_or(0o644);
-            self.config_map(&mut out, &Selection::new(&source.name, source.items.as_deref(), source.optional))?;
+            output.default_mode = source.default_mode.unwrap_or(0o644);
+            self.config_map(&mut output, &Selection::new(&source.name, source.items.as_deref(), source.optional))?;
         } else if let Some(source) = &volume.secret {
-            out.default_mode = source.default_mode.unwrap_or(0o644);
+            output.default_mode = source.default_mode.unwrap_or(0o644);
             let name = source.secret_name.as_deref().unwrap_or_default();
-            self.secret(&mut out, &Selection::new(name, source.items.as_deref(), source.optional))?;
+            self.secret(&mut output, &Selection::new(name, source.items.as_deref(), source.optional))?;
         } else if let Some(source) = &volume.downward_api {
-            out.default_mode = source.default_mode.unwrap_or(0o644);
-            self.downward(&mut out, source.items.as_deref())?;
+            output.default_mode = source.default_mode.unwrap_or(0o644);
+            self.downward(&mut output, source.items.as_deref())?;
         } else if let Some(source) = &volume.projected {
-            out.default_mode = source.default_mode.unwrap_or(0o644);
+            output.default_mode = source.default_mode.unwrap_or(0o644);
             for part in source.sources.iter().flatten() {
                 if let Some(part) = &part.config_map {
-                    self.config_map(&mut out, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
+                    self.config_map(&mut output, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
                 } else if let Some(part) = &part.secret {
-                    self.secret(&mut out, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
+                    self.secret(&mut output, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
                 } else if let Some(part) = &part.downward_api {
-                    self.downward(&mut out, part.items.as_deref())?;
+                    self.downward(&mut output, part.items.as_deref())?;
                 } else if let Some(part) = &part.service_account_token {
-                    self.token(&mut out, part)?;
+                    self.token(&mut output, part)?;
                 } else {
                     return Err("a projected source of a kind that this node cannot provide".into());
                 }
             }
         }
-        Ok(out.files)
+        Ok(output.files)
     }
 
     fn key(&self, name: &str) -> Key {
         (self.pod.metadata.namespace.clone().unwrap_or_default(), name.to_owned())
     }
 
-    fn config_map(&self, out: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
+    fn config_map(&self, output: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
         let Some(map) = self.desired.config_maps.get(&self.key(selection.name)) else {
             return selection.missing("configmap");
         };
         let text = map.data.iter().flatten().map(|(key, value)| (key, value.as_bytes()));
         let binary = map.binary_data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
-        out.select("configmap", selection, text.chain(binary), |key| {
+        output.select("configmap", selection, text.chain(binary), |key| {
             let text = map.data.as_ref().and_then(|data| data.get(key)).map(String::as_bytes);
             text.or_else(|| Some(map.binary_data.as_ref()?.get(key)?.0.as_slice()))
         })
     }
 
-    fn secret(&self, out: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
+    fn secret(&self, output: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
         let Some(secret) = self.desired.secrets.get(&self.key(selection.name)) else {
             return selection.missing("secret");
         };
         let entries = secret.data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
-        out.select("secret", selection, entries, |key| Some(secret.data.as_ref()?.get(key)?.0.as_slice()))
+        output.select("secret", selection, entries, |key| Some(secret.data.as_ref()?.get(key)?.0.as_slice()))
     }
 
-    fn downward(&self, out: &mut Output<'a, '_>, items: Option<&'a [DownwardAPIVolumeFile]>) -> Result<(), String> {
+    fn downward(&self, output: &mut Output<'a, '_>, items: Option<&'a [DownwardAPIVolumeFile]>) -> Result<(), String> {
         for item in items.unwrap_or_default() {
             let value = if let Some(reference) = &item.field_ref {
                 field(self.pod, &reference.field_path, self.situation, true)?
@@ -184,26 +184,27 @@ impl<'a> Sources<'a> {
             } else {
                 continue;
             };
-            out.add(&item.path, value.into_bytes().into(), item.mode, None)?;
+            output.add(&item.path, value.into_bytes().into(), item.mode, None)?;
         }
         Ok(())
     }
 
     /// As in the kubelet, the token has mode 0600 if the pod specifies a user or group to own it.
-    fn token(&self, out: &mut Output<'a, '_>, part: &'a ServiceAccountTokenProjection) -> Result<(), String> {
+    fn token(&self, output: &mut Output<'a, '_>, part: &'a ServiceAccountTokenProjection) -> Result<(), String> {
         let key = (part.audience.clone().unwrap_or_default(), part.expiration_seconds.unwrap_or(3600));
         let token = self.tokens.get(&key).ok_or_else(|| "no service account token was issued".to_owned())?;
-        let owner = only_user(self.pod);
+        let owner = common_user(self.pod);
         let mode = owner.or(fs_group(self.pod)).map(|_| 0o600);
-        out.add(&part.path, token.as_bytes().into(), mode, owner)
+        output.add(&part.path, token.as_bytes().into(), mode, owner)
     }
 }
 
 /// The `runAsUser` of all containers, if they have the same one.
-fn only_user(pod: &Pod) -> Option<u32> {
-    let shared = pod.spec.as_ref()?.security_context.as_ref().and_then(|context| context.run_as_user);
-    let user =
-        |container: &Container| container.security_context.as_ref().and_then(|context| context.run_as_user).or(shared);
+fn common_user(pod: &Pod) -> Option<u32> {
+    let pod_user = pod.spec.as_ref()?.security_context.as_ref().and_then(|context| context.run_as_user);
+    let user = |container: &Container| {
+        container.security_context.as_ref().and_then(|context| context.run_as_user).or(pod_user)
+    };
     let first = user(containers(pod).next()?)?;
     u32::try_from(first).ok().filter(|_| containers(pod).all(|container| user(container) == Some(first)))
 }
@@ -280,7 +281,7 @@ mod tests {
         let check = |pod: Option<i64>, own: [Option<i64>; 2], expect: Option<u32>| {
             let [main, init] = own.map(|user| json!([{"securityContext": {"runAsUser": user}}]));
             let spec = json!({"securityContext": {"runAsUser": pod}, "containers": main, "initContainers": init});
-            assert_eq!(only_user(&skiff_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
+            assert_eq!(common_user(&skiff_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
         };
         check(Some(5), [None, None], Some(5));
         check(None, [Some(6), Some(6)], Some(6));

@@ -33,7 +33,7 @@ pub struct Attributes {
 #[derive(Default)]
 struct Quota {
     hard_kib: u64,
-    between: [u64; 4],
+    unused_fields: [u64; 4],
     inodes: u64,
     times: [u64; 2],
     valid: u32,
@@ -48,8 +48,8 @@ nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 /// The limit cannot be enforced.
 pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
     // Serialized, so that two directories cannot pick the same free project.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock();
+    static PROJECT_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = PROJECT_LOCK.lock();
     let dir = File::open(path)?;
 
     let mut state = [0u16; 64];

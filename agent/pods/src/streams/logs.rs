@@ -54,8 +54,13 @@ pub fn stream(
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(async move {
-        let mut reader =
-            Reader { since: range.since_ms.map(rfc3339), range, sent: 0, pending: Vec::new(), mid_line: false };
+        let mut reader = Reader {
+            since: range.since_ms.map(rfc3339),
+            range,
+            sent_bytes: 0,
+            pending: Vec::new(),
+            is_mid_line: false,
+        };
         if let Err(error) = reader.run(&path, &is_live, &sender).await {
             let _ = sender.send(Err(error)).await;
         }
@@ -70,10 +75,10 @@ fn rfc3339(ms: u64) -> String {
 struct Reader {
     range: LogRange,
     since: Option<String>,
-    sent: u64,
+    sent_bytes: u64,
     pending: Vec<u8>,
     /// The last entry was a partial line, so the next one gets no timestamp.
-    mid_line: bool,
+    is_mid_line: bool,
 }
 
 impl Reader {
@@ -90,30 +95,30 @@ impl Reader {
             Some(lines) => tail_start(&files, lines)?,
             None => (0, 0),
         };
-        let mut live = match files.get(first) {
+        let mut current = match files.get(first) {
             Some(file) => Some(File::open(file)?),
             None => None,
         };
-        if let Some(open) = &mut live {
-            open.seek(SeekFrom::Start(offset))?;
+        if let Some(file_handle) = &mut current {
+            file_handle.seek(SeekFrom::Start(offset))?;
         }
 
         loop {
             let has_ended = !self.range.follow || !is_live();
-            if let Some(open) = &mut live
-                && !self.pump(open, sender).await?
+            if let Some(file_handle) = &mut current
+                && !self.send_remaining(file_handle, sender).await?
             {
                 return Ok(());
             }
 
-            if let Some(next) = successor(path, live.as_ref())? {
+            if let Some(next) = successor(path, current.as_ref())? {
                 // More may have been written between the last read and the rotation.
-                if let Some(open) = &mut live
-                    && !self.pump(open, sender).await?
+                if let Some(file_handle) = &mut current
+                    && !self.send_remaining(file_handle, sender).await?
                 {
                     return Ok(());
                 }
-                live = Some(next);
+                current = Some(next);
                 continue;
             }
 
@@ -129,7 +134,7 @@ impl Reader {
     }
 
     /// Sends the rest of a file. Returns false if the reader is gone or the byte limit is reached.
-    async fn pump(&mut self, file: &mut File, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
+    async fn send_remaining(&mut self, file: &mut File, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
         let mut chunk = vec![0u8; CHUNK_BYTES];
         loop {
             let count = file.read(&mut chunk)?;
@@ -138,26 +143,26 @@ impl Reader {
             }
 
             self.pending.extend_from_slice(&chunk[..count]);
-            let complete = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+            let complete_bytes = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
             let mut out = Vec::new();
-            for line in self.pending[..complete].split_inclusive(|byte| *byte == b'\n') {
-                let before = out.len();
-                entry(line, self.since.as_deref(), self.range.timestamps && !self.mid_line, &mut out);
-                self.mid_line = out[before..].last().map_or(self.mid_line, |last| *last != b'\n');
+            for line in self.pending[..complete_bytes].split_inclusive(|byte| *byte == b'\n') {
+                let entry_start = out.len();
+                format_entry(line, self.since.as_deref(), self.range.timestamps && !self.is_mid_line, &mut out);
+                self.is_mid_line = out[entry_start..].last().map_or(self.is_mid_line, |last| *last != b'\n');
             }
-            self.pending.drain(..complete);
+            self.pending.drain(..complete_bytes);
 
             if self.pending.len() > ENTRY_BYTES_MAX {
                 return Err(io::Error::other(format!("it holds an entry of more than {ENTRY_BYTES_MAX} bytes")));
             }
 
-            let left = self.range.limit_bytes.map_or(u64::MAX, |limit| limit - self.sent.min(limit));
-            out.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            self.sent += out.len() as u64;
+            let remaining = self.range.limit_bytes.map_or(u64::MAX, |limit| limit - self.sent_bytes.min(limit));
+            out.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
+            self.sent_bytes += out.len() as u64;
             if !out.is_empty() && sender.send(Ok(Bytes::from(out))).await.is_err() {
                 return Ok(false);
             }
-            if self.range.limit_bytes.is_some_and(|limit| self.sent >= limit) {
+            if self.range.limit_bytes.is_some_and(|limit| self.sent_bytes >= limit) {
                 return Ok(false);
             }
         }
@@ -165,7 +170,7 @@ impl Reader {
 }
 
 /// Filters and formats one log entry.
-fn entry(line: &[u8], since: Option<&str>, timestamps: bool, out: &mut Vec<u8>) {
+fn format_entry(line: &[u8], since: Option<&str>, timestamps: bool, out: &mut Vec<u8>) {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
     let (Some(time), Some(_), Some(tag), Some(text)) = (fields.next(), fields.next(), fields.next(), fields.next())
     else {
@@ -204,7 +209,9 @@ pub(crate) fn successor(path: &Path, current: Option<&File>) -> io::Result<Optio
         let names = files(path);
         let inodes: Vec<Option<u64>> =
             names.iter().map(|name| fs::metadata(name).ok().map(|meta| meta.ino())).collect();
-        let next = inode.and_then(|inode| inodes.iter().position(|have| *have == Some(inode))).map_or(0, |at| at + 1);
+        let next = inode
+            .and_then(|inode| inodes.iter().position(|candidate| *candidate == Some(inode)))
+            .map_or(0, |index| index + 1);
         let Some(name) = names.get(next) else { return Ok(None) };
         match File::open(name) {
             Ok(file) if inodes.get(next).copied().flatten() == Some(file.metadata()?.ino()) => return Ok(Some(file)),
@@ -217,11 +224,11 @@ pub(crate) fn successor(path: &Path, current: Option<&File>) -> io::Result<Optio
 
 /// The file index and offset at which the last `lines` lines start.
 pub(crate) fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
-    let mut left = lines;
+    let mut remaining = lines;
     for (index, path) in files.iter().enumerate().rev() {
         let mut file = File::open(path)?;
         let mut end = file.metadata()?.len();
-        if left == 0 {
+        if remaining == 0 {
             return Ok((index, end));
         }
 
@@ -230,18 +237,18 @@ pub(crate) fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, 
             let mut chunk = vec![0u8; (end - start) as usize];
             file.seek(SeekFrom::Start(start))?;
             file.read_exact(&mut chunk)?;
-            for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+            for (position, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                 // This newline terminates the line before the requested ones.
-                if left == 0 {
-                    return Ok((index, start + at as u64 + 1));
+                if remaining == 0 {
+                    return Ok((index, start + position as u64 + 1));
                 }
-                left -= 1;
+                remaining -= 1;
             }
             end = start;
         }
 
         // The first line of a file has no newline before it.
-        if left == 0 {
+        if remaining == 0 {
             return Ok((index, 0));
         }
     }
@@ -262,15 +269,15 @@ pub fn termination_message(message: &Path, log: Option<&Path>) -> String {
     let mut out = Vec::new();
     for (index, path) in files.iter().enumerate().skip(first) {
         let length = fs::metadata(path).map_or(0, |meta| meta.len());
-        let wanted = if index == first { length.saturating_sub(offset) } else { length };
-        let bytes = read_tail(path, wanted.min(MESSAGE_READ_BYTES_MAX)).unwrap_or_default();
+        let tail_bytes = if index == first { length.saturating_sub(offset) } else { length };
+        let bytes = read_tail(path, tail_bytes.min(MESSAGE_READ_BYTES_MAX)).unwrap_or_default();
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            entry(line, None, false, &mut out);
+            format_entry(line, None, false, &mut out);
         }
     }
 
-    let from = out.len().saturating_sub(MESSAGE_LOG_BYTES);
-    String::from_utf8_lossy(&out[from..]).into_owned()
+    let start = out.len().saturating_sub(MESSAGE_LOG_BYTES);
+    String::from_utf8_lossy(&out[start..]).into_owned()
 }
 
 /// The last bytes of a file that a container may write to while it is read.

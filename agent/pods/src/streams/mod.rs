@@ -59,17 +59,18 @@ impl PodDirectory {
     ) -> Result<(PodSnapshot, String, ContainerSnapshot), StreamError> {
         let pod = self.find(namespace, name)?;
         // As in kubectl, default to the first container.
-        let found = pod.containers.iter().find(|(have, _)| have == container || container.is_empty()).cloned();
+        let matching =
+            pod.containers.iter().find(|(candidate, _)| candidate == container || container.is_empty()).cloned();
         let missing = || StreamError::NoContainer { pod: name.into(), container: container.into() };
-        let (container, visible) = found.ok_or_else(missing)?;
-        Ok((pod, container, visible))
+        let (container, snapshot) = matching.ok_or_else(missing)?;
+        Ok((pod, container, snapshot))
     }
 
     /// Streams a log.
     pub fn logs(&self, request: &LogRequest) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, StreamError> {
-        let (_, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
-        let wanted = if request.previous { visible.previous } else { visible.log };
-        let Some(path) = wanted else {
+        let (_, container, snapshot) = self.container(&request.namespace, &request.name, &request.container)?;
+        let log_path = if request.previous { snapshot.previous } else { snapshot.log };
+        let Some(path) = log_path else {
             let pod = request.name.clone();
             return Err(if request.previous {
                 StreamError::NoPreviousLog { pod, container }
@@ -83,18 +84,20 @@ impl PodDirectory {
         let directory = self.clone();
         let namespace = request.namespace.clone();
         let name = request.name.clone();
-        let followed = path.clone();
+        let followed_path = path.clone();
         let is_live = move || {
-            let now = directory.container(&namespace, &name, &container).ok();
-            now.is_some_and(|(_, _, visible)| visible.running.is_some() && visible.log.as_deref() == Some(&followed))
+            let current = directory.container(&namespace, &name, &container).ok();
+            current.is_some_and(|(_, _, snapshot)| {
+                snapshot.running.is_some() && snapshot.log.as_deref() == Some(&followed_path)
+            })
         };
         Ok(logs::stream(path, range, is_live))
     }
 
     /// Runs a program in a container.
     pub async fn exec(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
-        let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
-        let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
+        let (pod, container, snapshot) = self.container(&request.namespace, &request.name, &request.container)?;
+        let (Some(sandbox), Some(id)) = (pod.sandbox, snapshot.running) else {
             return Err(StreamError::ExecNotRunning { container });
         };
 
@@ -109,14 +112,14 @@ impl PodDirectory {
             sandbox.exec(spec, request.stdin).await.map_err(|error| StreamError::Exec(error.to_string()))?;
 
         let (sender, exit) = oneshot::channel();
-        let gone = CancellationToken::new();
-        let stream = relay::connect(session.take_io(), request.stdin, exit, gone.clone(), Peer::Exec);
+        let disconnected = CancellationToken::new();
+        let stream = relay::connect(session.take_io(), request.stdin, exit, disconnected.clone(), Peer::Exec);
         let tty = request.tty;
         tokio::spawn(async move {
             tokio::select! {
                 code = session.wait() => drop(sender.send(code.map_err(|error| StreamError::Wait(error.to_string())))),
                 // Dropping the session kills the program.
-                () = gone.cancelled(), if tty => {}
+                () = disconnected.cancelled(), if tty => {}
             }
         });
         Ok(stream)
@@ -124,8 +127,8 @@ impl PodDirectory {
 
     /// Attaches to a container's standard streams.
     pub async fn attach(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
-        let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
-        let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
+        let (pod, container, snapshot) = self.container(&request.namespace, &request.name, &request.container)?;
+        let (Some(sandbox), Some(id)) = (pod.sandbox, snapshot.running) else {
             return Err(StreamError::AttachNotRunning { pod: request.name.clone(), container });
         };
         let attached = sandbox.attach(&id).await.map_err(|error| StreamError::Attach(error.to_string()))?;
@@ -133,7 +136,7 @@ impl PodDirectory {
         let (sender, exit) = oneshot::channel();
         // An attach succeeds when its streams close. The pod's status reports the container's exit.
         let _ = sender.send(Ok(0));
-        let peer = if visible.stdin_once && !visible.tty { Peer::AttachOnce } else { Peer::Attach };
+        let peer = if snapshot.stdin_once && !snapshot.tty { Peer::AttachOnce } else { Peer::Attach };
         Ok(relay::connect(attached.io, request.stdin, exit, CancellationToken::new(), peer))
     }
 

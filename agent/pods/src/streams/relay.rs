@@ -65,31 +65,31 @@ pub enum Peer {
     Attach,
 }
 
-/// Starts the tasks; `gone` is cancelled when the stream is dropped.
+/// Starts the tasks; `disconnected` is cancelled when the stream is dropped.
 pub fn connect(
     io: ExecIo,
     stdin: bool,
     exit: oneshot::Receiver<Result<i32, StreamError>>,
-    gone: CancellationToken,
+    disconnected: CancellationToken,
     peer: Peer,
 ) -> ExecStream {
     let (sender, output) = mpsc::channel(QUEUE_MAX);
     let detached =
-        if peer == Peer::Exec && io.terminal.is_none() { CancellationToken::new() } else { gone.child_token() };
+        if peer == Peer::Exec && io.terminal.is_none() { CancellationToken::new() } else { disconnected.child_token() };
 
     if let Some(stdout) = io.stdout {
-        tokio::spawn(detached.clone().run_until_cancelled_owned(pump(stdout, sender.clone(), Output::Stdout)));
+        tokio::spawn(detached.clone().run_until_cancelled_owned(copy_output(stdout, sender.clone(), Output::Stdout)));
     }
     if let Some(stderr) = io.stderr {
-        tokio::spawn(detached.clone().run_until_cancelled_owned(pump(stderr, sender, Output::Stderr)));
+        tokio::spawn(detached.clone().run_until_cancelled_owned(copy_output(stderr, sender, Output::Stderr)));
     }
 
     let input = io.stdin.filter(|_| stdin).map(|writer| {
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
-        let gone = gone.clone();
+        let disconnected = disconnected.clone();
         tokio::spawn(async move {
-            let given_up = gone.cancelled().then(|()| delivery_deadline());
-            tokio::select! { () = feed(writer, receiver) => {}, () = given_up => {} }
+            let deadline = disconnected.cancelled().then(|()| delivery_deadline());
+            tokio::select! { () = copy_input(writer, receiver) => {}, () = deadline => {} }
             if peer == Peer::Attach {
                 tokio::time::sleep(DETACH_AFTER).await;
                 detached.cancel();
@@ -100,21 +100,21 @@ pub fn connect(
 
     let (resize, sizes) = mpsc::channel(QUEUE_MAX);
     if let Some(terminal) = io.terminal {
-        tokio::spawn(gone.clone().run_until_cancelled_owned(follow_window(terminal, sizes)));
+        tokio::spawn(disconnected.clone().run_until_cancelled_owned(apply_resizes(terminal, sizes)));
     }
-    ExecStream { stdin: input, output, resize, exit, cancel_guard: gone.drop_guard() }
+    ExecStream { stdin: input, output, resize, exit, cancel_guard: disconnected.drop_guard() }
 }
 
 /// Waits for as long as a disconnected client's input may be buffered.
 async fn delivery_deadline() {
     static DELIVERIES: Semaphore = Semaphore::const_new(DELIVERIES_MAX);
     tokio::time::sleep(DELIVERY_MIN).await;
-    if let Ok(_slot) = DELIVERIES.try_acquire() {
+    if let Ok(_permit) = DELIVERIES.try_acquire() {
         tokio::time::sleep(DELIVERY_MAX - DELIVERY_MIN).await;
     }
 }
 
-async fn pump(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) -> Output) {
+async fn copy_output(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) -> Output) {
     let mut chunk = vec![0u8; CHUNK_BYTES];
     let mut discarded = 0;
     while discarded < DISCARDED_BYTES_MAX
@@ -127,7 +127,7 @@ async fn pump(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) 
 }
 
 /// Writes the process's input until the channel or the pipe closes.
-async fn feed(mut writer: Writer, mut receiver: mpsc::Receiver<Bytes>) {
+async fn copy_input(mut writer: Writer, mut receiver: mpsc::Receiver<Bytes>) {
     while let Some(bytes) = receiver.recv().await {
         if writer.write_all(&bytes).await.is_err() {
             return;
@@ -135,7 +135,7 @@ async fn feed(mut writer: Writer, mut receiver: mpsc::Receiver<Bytes>) {
     }
 }
 
-async fn follow_window(terminal: Terminal, mut sizes: mpsc::Receiver<(u16, u16)>) {
+async fn apply_resizes(terminal: Terminal, mut sizes: mpsc::Receiver<(u16, u16)>) {
     while let Some((columns, rows)) = sizes.recv().await {
         let _ = terminal.resize(columns, rows);
     }

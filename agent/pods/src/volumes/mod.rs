@@ -45,7 +45,7 @@ impl ResolvedVolume {
     /// Whether its `volumeMode` is Block.
     pub fn is_device(&self) -> bool {
         match &self.content {
-            VolumeContent::Mounted(wanted) => wanted.is_block(),
+            VolumeContent::Mounted(mount_spec) => mount_spec.is_block(),
             other => matches!(other, VolumeContent::Device(_)),
         }
     }
@@ -89,9 +89,9 @@ pub enum VolumeContent {
 }
 
 /// Resolves all volumes of a pod.
-pub fn resolve_all(pod: &Pod, at: VolumeRoots<'_>) -> Result<Vec<ResolvedVolume>, String> {
+pub fn resolve_all(pod: &Pod, roots: VolumeRoots<'_>) -> Result<Vec<ResolvedVolume>, String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.map(|volume| resolve(pod, volume, at)).collect()
+    volumes.map(|volume| resolve(pod, volume, roots)).collect()
 }
 
 /// The PVC behind a volume, and whether it is read-only.
@@ -115,9 +115,9 @@ fn resolve_claim(
     pod: &Pod,
     volume: &Volume,
     (key, read_only): (Key, bool),
-    at: VolumeRoots<'_>,
+    roots: VolumeRoots<'_>,
 ) -> Result<ResolvedVolume, String> {
-    let bound = at.volumes.get(&key).ok_or_else(|| {
+    let bound = roots.volumes.get(&key).ok_or_else(|| {
         format!(
             "the claim {:?} has no volume yet; see `kubectl describe pvc {} -n {}` for the reason",
             key.1, key.1, key.0
@@ -136,24 +136,26 @@ fn resolve_claim(
 
     let name = bound.metadata.name.as_deref().unwrap_or_default();
     if let Some(local) = LocalVolume::of(bound) {
-        if local.node != at.node {
+        if local.node != roots.node {
             return Err(format!("the volume {name:?} is on node {}, and the pod was bound to this one", local.node));
         }
-        return Ok(resolve(at.persistent.join(local.directory), VolumeContent::Persistent));
+        return Ok(resolve(roots.persistent.join(local.directory), VolumeContent::Persistent));
     }
 
-    if let Some(wanted) = MountSpec::of_claim(bound) {
-        return Ok(resolve_mount(pod, volume, wanted, read_only, at));
+    if let Some(mount_spec) = MountSpec::of_claim(bound) {
+        return Ok(resolve_mount(pod, volume, mount_spec, read_only, roots));
     }
 
     let spec = bound.spec.clone().unwrap_or_default();
-    let typed = |path: String, kind: &str| HostPathVolumeSource { path, type_: Some(kind.into()) };
+    let host_source = |path: String, kind: &str| HostPathVolumeSource { path, type_: Some(kind.into()) };
     match (is_block(&spec), spec.host_path, spec.local.map(|local| local.path)) {
         (true, Some(HostPathVolumeSource { path, .. }), _) | (true, None, Some(path)) => {
-            Ok(resolve(path.clone().into(), VolumeContent::Device(typed(path, "BlockDevice"))))
+            Ok(resolve(path.clone().into(), VolumeContent::Device(host_source(path, "BlockDevice"))))
         }
         (false, Some(source), _) => Ok(resolve(source.path.clone().into(), VolumeContent::Host(source))),
-        (false, None, Some(path)) => Ok(resolve(path.clone().into(), VolumeContent::Local(typed(path, "Directory")))),
+        (false, None, Some(path)) => {
+            Ok(resolve(path.clone().into(), VolumeContent::Local(host_source(path, "Directory"))))
+        }
         (_, None, None) => Err(format!(
             "the volume {name:?} is of a kind that this node cannot mount; supported kinds are csi, nfs, hostPath, local and the class local-path"
         )),
@@ -163,32 +165,32 @@ fn resolve_claim(
 fn resolve_mount(
     pod: &Pod,
     volume: &Volume,
-    wanted: MountSpec,
+    mount_spec: MountSpec,
     read_only: bool,
-    at: VolumeRoots<'_>,
+    roots: VolumeRoots<'_>,
 ) -> ResolvedVolume {
-    let path = at.kubelet.to_host_path(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
-    let read_only = read_only || wanted.is_read_only();
+    let path = roots.kubelet.to_host_path(&mount_spec.target(pod.metadata.uid.as_deref().unwrap_or_default()));
+    let read_only = read_only || mount_spec.is_read_only();
     ResolvedVolume {
         name: volume.name.clone(),
         options: Vec::new(),
         path,
         tmpfs: None,
-        content: VolumeContent::Mounted(wanted),
+        content: VolumeContent::Mounted(mount_spec),
         read_only,
     }
 }
 
-fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVolume, String> {
+fn resolve(pod: &Pod, volume: &Volume, roots: VolumeRoots<'_>) -> Result<ResolvedVolume, String> {
     if let Some(claim) = claim(pod, volume) {
-        return resolve_claim(pod, volume, claim, at);
+        return resolve_claim(pod, volume, claim, roots);
     }
-    if let Some(wanted) = MountSpec::of_pod(volume) {
-        return Ok(resolve_mount(pod, volume, wanted, false, at));
+    if let Some(mount_spec) = MountSpec::of_pod(volume) {
+        return Ok(resolve_mount(pod, volume, mount_spec, false, roots));
     }
 
-    let path = at.own.join(&volume.name);
-    let memory = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode, page_bytes: 0 });
+    let path = roots.own.join(&volume.name);
+    let tmpfs_of = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode, page_bytes: 0 });
     let (tmpfs, content) = if let Some(source) = &volume.empty_dir {
         let limit = source
             .size_limit
@@ -196,11 +198,11 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
             .and_then(|limit| Quantity::parse(&limit.0).ok())
             .map_or(0, |limit| limit.value().max(0) as u64);
         match source.medium.as_deref() {
-            Some("Memory") => (memory(limit, 0o1777), VolumeContent::Empty),
+            Some("Memory") => (tmpfs_of(limit, 0o1777), VolumeContent::Empty),
             None | Some("") => (None, VolumeContent::Empty),
             Some(medium) if medium.starts_with("HugePages") => {
                 let page_bytes = crate::huge_pages::of_medium(pod, medium)?;
-                (memory(limit, 0o1777).map(|tmpfs| Tmpfs { page_bytes, ..tmpfs }), VolumeContent::Empty)
+                (tmpfs_of(limit, 0o1777).map(|tmpfs| Tmpfs { page_bytes, ..tmpfs }), VolumeContent::Empty)
             }
             Some(other) => {
                 return Err(format!(
@@ -213,7 +215,7 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
         return Ok(ResolvedVolume {
             name: volume.name.clone(),
             options: Vec::new(),
-            path: at.var_log.to_host_path(&source.path).unwrap_or_else(|| at.kubelet.to_host_path(&source.path)),
+            path: roots.var_log.to_host_path(&source.path).unwrap_or_else(|| roots.kubelet.to_host_path(&source.path)),
             tmpfs: None,
             content: VolumeContent::Host(source.clone()),
             read_only: false,
@@ -231,7 +233,7 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
     } else if volume.config_map.is_some() || volume.downward_api.is_some() {
         (None, VolumeContent::Files)
     } else if volume.secret.is_some() || volume.projected.is_some() {
-        (memory(0, 0o755), VolumeContent::Files)
+        (tmpfs_of(0, 0o755), VolumeContent::Files)
     } else {
         return Err(format!(
             "the volume {:?} is of a kind that this node cannot provide; supported kinds are persistentVolumeClaim, csi, nfs, emptyDir, hostPath, image, configMap, secret, downwardAPI and projected",
@@ -269,14 +271,14 @@ pub fn set_group_and_mode(path: &Path, group: Option<u32>, mode: u32) -> io::Res
     if group.is_some() {
         chown(path, None, group)?;
     }
-    let sticky = if group.is_some() { 0o2000 } else { 0 };
-    fs::set_permissions(path, PermissionsExt::from_mode(mode | sticky))
+    let setgid = if group.is_some() { 0o2000 } else { 0 };
+    fs::set_permissions(path, PermissionsExt::from_mode(mode | setgid))
 }
 
 fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
     let fail = |expected: &str| Err(format!("hostPath type check failed: {} is not a {expected}", source.path));
     let kind = fs::metadata(path).map(|metadata| metadata.file_type());
-    let is = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
+    let has_type = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
 
     match source.type_.as_deref().unwrap_or_default() {
         "" | "DirectoryOrCreate" if kind.is_err() => fs::create_dir_all(path)
@@ -286,11 +288,11 @@ fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
         "FileOrCreate" if kind.is_err() => fs::File::create(path)
             .and_then(|_| set_group_and_mode(path, None, 0o644))
             .map_err(|error| format!("{}: {error}", source.path)),
-        "Directory" | "DirectoryOrCreate" if !is(&fs::FileType::is_dir) => fail("directory"),
-        "File" | "FileOrCreate" if !is(&fs::FileType::is_file) => fail("file"),
-        "Socket" if !is(&FileTypeExt::is_socket) => fail("socket file"),
-        "CharDevice" if !is(&FileTypeExt::is_char_device) => fail("character device"),
-        "BlockDevice" if !is(&FileTypeExt::is_block_device) => fail("block device"),
+        "Directory" | "DirectoryOrCreate" if !has_type(&fs::FileType::is_dir) => fail("directory"),
+        "File" | "FileOrCreate" if !has_type(&fs::FileType::is_file) => fail("file"),
+        "Socket" if !has_type(&FileTypeExt::is_socket) => fail("socket file"),
+        "CharDevice" if !has_type(&FileTypeExt::is_char_device) => fail("character device"),
+        "BlockDevice" if !has_type(&FileTypeExt::is_block_device) => fail("block device"),
         _ => Ok(()),
     }
 }

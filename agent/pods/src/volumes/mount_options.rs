@@ -4,8 +4,8 @@ use skiff_runtime::Mount;
 
 /// Applies the options, and returns those that have no effect.
 pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
-    let mut others = Vec::new();
-    for option in options.iter().flat_map(|several| several.split(',')) {
+    let mut ignored = Vec::new();
+    for option in options.iter().flat_map(|list| list.split(',')) {
         match option {
             "ro" => mount.read_only = true,
             "noexec" => mount.no_exec = true,
@@ -17,8 +17,8 @@ pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
             // These are the defaults.
             "" | "defaults" | "rw" | "exec" | "suid" | "async" | "auto" | "nouser" | "bind" | "rbind" | "private"
             | "rprivate" => {}
-            other => others.push(other),
+            other => ignored.push(other),
         }
     }
-    others
+    ignored
 }

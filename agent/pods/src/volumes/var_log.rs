@@ -44,20 +44,20 @@ impl VarLog {
     pub fn to_host_path(&self, path: &str) -> Option<PathBuf> {
         let VarLog::Private { dir, pods } = self else { return None };
         let rest = Path::new(path).strip_prefix(VAR_LOG).ok()?;
-        let is_ours = rest.as_os_str().is_empty() || rest.starts_with("containers");
-        rest.strip_prefix("pods").map(|rest| pods.join(rest)).ok().or_else(|| is_ours.then(|| dir.join(rest)))
+        let is_redirected = rest.as_os_str().is_empty() || rest.starts_with("containers");
+        rest.strip_prefix("pods").map(|rest| pods.join(rest)).ok().or_else(|| is_redirected.then(|| dir.join(rest)))
     }
 
     /// Adds the pods' logs to each mount of a private `/var/log`.
     pub fn add_mounts(&self, mounts: &mut Vec<Mount>) {
         let VarLog::Private { dir, pods } = self else { return };
-        for at in (0..mounts.len()).rev() {
-            let mount = mounts[at].clone();
+        for index in (0..mounts.len()).rev() {
+            let mount = mounts[index].clone();
             if mount.source == *dir && mount.sub_path.is_empty() {
                 let target = format!("{}/pods", mount.target.trim_end_matches('/'));
-                mounts.insert(at + 1, Mount { source: pods.clone(), target, ..mount });
+                mounts.insert(index + 1, Mount { source: pods.clone(), target, ..mount });
             } else if mount.source == *dir && mount.sub_path == "pods" {
-                mounts[at] = Mount { source: pods.clone(), sub_path: String::new(), ..mount };
+                mounts[index] = Mount { source: pods.clone(), sub_path: String::new(), ..mount };
             }
         }
     }
@@ -102,7 +102,7 @@ impl VarLog {
         let target = self.shared(log_dir).unwrap_or_else(|| Path::new(VAR_LOG).join("pods").join(&*name));
         let target = target.join(container).join(format!("{attempt}.log"));
 
-        if link.read_link().is_ok_and(|found| found == target) {
+        if link.read_link().is_ok_and(|existing| existing == target) {
             return Ok(());
         }
         let _ = fs::remove_file(&link);
@@ -136,9 +136,8 @@ impl VarLog {
         };
 
         // The link in the agent's directory goes last, so that an interrupted removal is found again.
-        if let Some(shared) =
-            self.shared(log_dir).or_else(|| log_dir.read_link().ok().filter(|to| to.file_name() == log_dir.file_name()))
-        {
+        let link_target = || log_dir.read_link().ok().filter(|target| target.file_name() == log_dir.file_name());
+        if let Some(shared) = self.shared(log_dir).or_else(link_target) {
             remove(&shared)?;
         }
 
