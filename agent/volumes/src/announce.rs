@@ -35,11 +35,11 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
         entry["allocatable"] = json!({"count": info.max_volumes_per_node.min(i32::MAX.into())});
     }
 
-    let before = cluster.find(&path(cluster)).await?;
-    if meta::list_at(&before, &["spec", "drivers"]).contains(&entry) {
+    let csi_node = cluster.find(&path(cluster)).await?;
+    if meta::list_at(&csi_node, &["spec", "drivers"]).contains(&entry) {
         return Ok(());
     }
-    if before.is_null() {
+    if csi_node.is_null() {
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": cluster.node(), "uid": meta::uid(&node)});
         let object =
             json!({"metadata": {"name": cluster.node(), "ownerReferences": [owner]}, "spec": {"drivers": [entry]}});
@@ -56,21 +56,21 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
     Ok(cluster.change(&path(cluster), "", add).await?)
 }
 
-/// Removes the drivers for which `stays` is false.
-pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), ApiFailure> {
+/// Removes the drivers for which `should_keep` is false.
+pub async fn retain_drivers(cluster: &dyn Cluster, should_keep: impl Fn(&str) -> bool) -> Result<(), ApiFailure> {
     let patch = |object: &Value| {
         let drivers = meta::list_at(object, &["spec", "drivers"]);
-        let left: Vec<_> = drivers.iter().filter(|driver| stays(meta::str_at(driver, &["name"]))).collect();
-        (left.len() < drivers.len()).then(|| json!({"spec": {"drivers": left}}))
+        let remaining: Vec<_> = drivers.iter().filter(|driver| should_keep(meta::str_at(driver, &["name"]))).collect();
+        (remaining.len() < drivers.len()).then(|| json!({"spec": {"drivers": remaining}}))
     };
     cluster.change(&path(cluster), "", patch).await
 }
 
 /// Deletes the ResourceSlices of all other drivers. A driver that returns publishes its own again.
 pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), ApiFailure> {
-    let others: String = drivers.iter().map(|name| format!(",spec.driver!%3D{name}")).collect();
+    let exclusions: String = drivers.iter().map(|name| format!(",spec.driver!%3D{name}")).collect();
     let path =
-        format!("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.nodeName%3D{}{others}", cluster.node());
+        format!("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.nodeName%3D{}{exclusions}", cluster.node());
     cluster.delete(&path).await
 }
 

@@ -77,19 +77,19 @@ impl dyn Cluster {
         document("DELETE", path, self.request("DELETE", path.into(), Value::Null).await?).map(drop)
     }
 
-    /// Patches an object or its subresource `below`, conditional on the version that `patch` saw. A late, abandoned
+    /// Patches an object or its `subresource`, conditional on the version that `patch` saw. A late, abandoned
     /// request therefore cannot undo anything.
     pub(crate) async fn change(
         &self,
         path: &str,
-        below: &str,
+        subresource: &str,
         patch: impl Fn(&Value) -> Option<Value>,
     ) -> Result<(), ApiFailure> {
         for _ in 0..ATTEMPTS {
             let object = self.find(path).await?;
             let Some(mut patch) = patch(&object) else { return Ok(()) };
             patch["metadata"]["resourceVersion"] = json!(skiff_types::meta::resource_version(&object));
-            match self.request("PATCH", format!("{path}{below}"), patch).await? {
+            match self.request("PATCH", format!("{path}{subresource}"), patch).await? {
                 (409, _) => {}
                 response => return document("PATCH", path, response).map(drop),
             }

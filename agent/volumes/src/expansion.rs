@@ -33,11 +33,11 @@ pub async fn reconcile(
         return Ok(false);
     }
 
-    let grown = expand(cluster, registry, record, volume).await;
+    let expanded = expand(cluster, registry, record, volume).await;
     let capacity = json!(volume.spec.capacity);
-    let outcome = grown.as_ref().copied().map_err(ToString::to_string);
+    let outcome = expanded.as_ref().copied().map_err(ToString::to_string);
     cluster.change(&path, "/status", |claim| Some(json!({"status": status_after(claim, &capacity, &outcome)}))).await?;
-    grown.map(|()| true)
+    expanded.map(|()| true)
 }
 
 fn waits_for_node(claim: &Value) -> bool {
@@ -47,9 +47,9 @@ fn waits_for_node(claim: &Value) -> bool {
 }
 
 /// The merge patch of a PVC's status after an attempt to expand it to `capacity`.
-fn status_after(claim: &Value, capacity: &Value, grown: &Result<(), String>) -> Value {
+fn status_after(claim: &Value, capacity: &Value, expanded: &Result<(), String>) -> Value {
     let mut conditions = meta::list_at(claim, &["status", "conditions"]).to_vec();
-    if let Err(reason) = grown {
+    if let Err(reason) = expanded {
         conditions.retain(|condition| condition["type"] != FAILED);
         conditions.push(json!({"type": FAILED, "status": "True", "message": reason}));
         return json!({"conditions": conditions});

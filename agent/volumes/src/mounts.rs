@@ -134,20 +134,21 @@ impl VolumeManager {
             .into_iter()
             .map(|record| (record.claim.clone(), record))
             .collect();
-        let requested = by_claim.into_values().map(|record| stats::query(&self.registry, record));
-        futures_util::future::join_all(requested).await.into_iter().flatten().collect()
+        let queries = by_claim.into_values().map(|record| stats::query(&self.registry, record));
+        futures_util::future::join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Mounts a volume at its target. After a failure, [`VolumeManager::tear_down`] cleans up.
     pub async fn set_up(
         self: &Arc<Self>,
         pod: &Pod,
-        wanted: &MountSpec,
+        mount_spec: &MountSpec,
         read_only: bool,
     ) -> Result<Ownership, VolumeError> {
         let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
-        let mut record = MountRecord { target: wanted.target(&pod_uid), pod_uid, read_only, ..MountRecord::default() };
-        record.driver = match wanted.source.clone() {
+        let mut record =
+            MountRecord { target: mount_spec.target(&pod_uid), pod_uid, read_only, ..MountRecord::default() };
+        record.driver = match mount_spec.source.clone() {
             Source::Nfs(source, options) => {
                 record.handle.clone_from(&record.target);
                 self.records.save(&record).await?;
@@ -157,24 +158,24 @@ impl VolumeManager {
                 return Ok(Ownership::Unchanged);
             }
             Source::Inline(source) => source.driver,
-            Source::Persistent(_) => wanted.csi().map(|volume| volume.source.driver.clone()).unwrap_or_default(),
+            Source::Persistent(_) => mount_spec.csi().map(|volume| volume.source.driver.clone()).unwrap_or_default(),
         };
 
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
+        let csi_driver = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let PublishPlan { mut request, secret, applies_fs_group } =
-            publish::plan(pod, wanted, &object, &driver.capabilities)?;
+            publish::plan(pod, mount_spec, &csi_driver, &driver.capabilities)?;
         request.secrets = self.cluster.secrets(secret.as_ref()).await?;
         request.readonly = read_only;
 
         record.handle.clone_from(&request.volume_id);
         record.staging.clone_from(&request.staging_target_path);
-        let claim = wanted.csi().and_then(|volume| volume.spec.claim_ref.clone());
+        let claim = mount_spec.csi().and_then(|volume| volume.spec.claim_ref.clone());
         record.claim = claim.and_then(|claim| claim.namespace.zip(claim.name));
         let name = pod.metadata.namespace.clone().zip(pod.metadata.name.clone());
-        record.republish = name.filter(|_| object["spec"]["requiresRepublish"] == true);
+        record.republish = name.filter(|_| csi_driver["spec"]["requiresRepublish"] == true);
 
-        let attached = wanted.csi().filter(|_| object["spec"]["attachRequired"] != false);
+        let attached = mount_spec.csi().filter(|_| csi_driver["spec"]["attachRequired"] != false);
         if let Some(volume) = attached {
             tracing::debug!(driver = driver.name, "waiting for the attachment, which the driver requires");
             let attachment = self.attachment(volume, ATTACH_TIMEOUT).await?;
@@ -188,11 +189,11 @@ impl VolumeManager {
 
         let _guard = log_if_slow(OTHER_OPERATION, self.lock_volume(&record)).await;
         self.acquire(&mut record, attached).await?;
-        if let Some(volume) = wanted.csi().filter(|_| !record.staging.is_empty()) {
+        if let Some(volume) = mount_spec.csi().filter(|_| !record.staging.is_empty()) {
             self.stage(&driver, volume, &request).await?;
         }
-        self.add_tokens(pod, &object, &mut request).await?;
-        self.publish(&driver, wanted, request).await?;
+        self.add_tokens(pod, &csi_driver, &mut request).await?;
+        self.publish(&driver, mount_spec, request).await?;
 
         if !record.published {
             record.published = true;
@@ -220,12 +221,12 @@ impl VolumeManager {
     }
 
     async fn lock_volume(&self, record: &MountRecord) -> OwnedMutexGuard<()> {
-        let lock_volume = {
+        let lock = {
             let mut volume_locks = self.volume_locks.lock();
-            volume_locks.retain(|_, lock_volume| Arc::strong_count(lock_volume) > 1);
+            volume_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             volume_locks.entry(format!("{}^{}", record.driver, record.handle)).or_default().clone()
         };
-        lock_volume.lock_owned().await
+        lock.lock_owned().await
     }
 
     async fn report_in_use(&self) -> Result<(), ApiFailure> {
@@ -236,20 +237,20 @@ impl VolumeManager {
     /// Waits for the volume's VolumeAttachment to this node to be attached.
     async fn attachment(&self, volume: CsiVolume<'_>, max_wait: Duration) -> Result<Value, VolumeError> {
         let name = volume.attachment(self.cluster.node());
-        let started = Instant::now();
+        let started_at = Instant::now();
         loop {
             // The node gets 403 for an attachment that does not exist yet.
-            let (_, found) =
+            let (_, attachment) =
                 self.cluster.request("GET", format!("{STORAGE}/volumeattachments/{name}"), Value::Null).await?;
-            if meta::bool_at(&found, &["status", "attached"]) && !meta::is_being_deleted(&found) {
-                return Ok(found);
+            if meta::bool_at(&attachment, &["status", "attached"]) && !meta::is_being_deleted(&attachment) {
+                return Ok(attachment);
             }
-            if started.elapsed() >= max_wait {
-                let reason = found["status"]["attachError"]["message"].as_str();
+            if started_at.elapsed() >= max_wait {
+                let reason = attachment["status"]["attachError"]["message"].as_str();
                 let reason = reason.unwrap_or("see `kubectl get volumeattachments`");
                 return Err(VolumeError::NotAttached { reason: reason.into() });
             }
-            sleep((started.elapsed() / 4).clamp(POLL_INTERVAL / 50, POLL_INTERVAL)).await;
+            sleep((started_at.elapsed() / 4).clamp(POLL_INTERVAL / 50, POLL_INTERVAL)).await;
         }
     }
 
@@ -271,7 +272,7 @@ impl VolumeManager {
 
         self.report_in_use().await?;
         let reread = self.attachment(volume, Duration::ZERO).await;
-        if reread.as_ref().is_ok_and(|found| meta::uid(found) == uid) {
+        if reread.as_ref().is_ok_and(|attachment| meta::uid(attachment) == uid) {
             return Ok(());
         }
 
@@ -307,26 +308,26 @@ impl VolumeManager {
     async fn add_tokens(
         &self,
         pod: &Pod,
-        object: &Value,
-        to: &mut NodePublishVolumeRequest,
+        csi_driver: &Value,
+        request: &mut NodePublishVolumeRequest,
     ) -> Result<(), VolumeError> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{}/token", publish::account(pod));
-        let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid});
+        let pod_ref = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid});
 
         let mut tokens = Map::new();
-        for requested in meta::list_at(object, &["spec", "tokenRequests"]) {
+        for requested in meta::list_at(csi_driver, &["spec", "tokenRequests"]) {
             let audience = meta::str_at(requested, &["audience"]);
             let audiences = if audience.is_empty() { vec![] } else { vec![audience] };
-            let spec = json!({"audiences": audiences, "expirationSeconds": requested["expirationSeconds"], "boundObjectRef": bound});
+            let spec = json!({"audiences": audiences, "expirationSeconds": requested["expirationSeconds"], "boundObjectRef": pod_ref});
             let response = self.cluster.post(&path, json!({"spec": spec})).await?;
             tokens.insert(audience.into(), response["status"].clone());
         }
 
         if !tokens.is_empty() {
-            let in_secrets = meta::bool_at(object, &["spec", "serviceAccountTokenInSecrets"]);
-            let place = if in_secrets { &mut to.secrets } else { &mut to.volume_context };
-            place.insert(format!("{RESERVED}serviceAccount.tokens"), Value::Object(tokens).to_string());
+            let is_in_secrets = meta::bool_at(csi_driver, &["spec", "serviceAccountTokenInSecrets"]);
+            let destination = if is_in_secrets { &mut request.secrets } else { &mut request.volume_context };
+            destination.insert(format!("{RESERVED}serviceAccount.tokens"), Value::Object(tokens).to_string());
         }
         Ok(())
     }
@@ -334,7 +335,7 @@ impl VolumeManager {
     async fn publish(
         &self,
         driver: &Driver,
-        wanted: &MountSpec,
+        mount_spec: &MountSpec,
         request: NodePublishVolumeRequest,
     ) -> Result<(), VolumeError> {
         let target = self.dir.to_host_path(&request.target_path);
@@ -346,8 +347,8 @@ impl VolumeManager {
         .await?;
 
         // A block volume may be a device node that the driver created, and an inline volume a plain directory.
-        let may_be_plain = wanted.is_block() || wanted.csi().is_none();
-        let is_plain = || target.symlink_metadata().is_ok_and(|found| !found.is_symlink());
+        let may_be_plain = mount_spec.is_block() || mount_spec.csi().is_none();
+        let is_plain = || target.symlink_metadata().is_ok_and(|metadata| !metadata.is_symlink());
         if is_mounted(&target)? || may_be_plain && is_plain() {
             return Ok(());
         }
@@ -410,12 +411,12 @@ impl VolumeManager {
     /// minute. Failures leave the mount in place.
     async fn republish_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
         let Some((namespace, pod)) = &record.republish else { return Ok(()) };
-        let mut pause = POLL_INTERVAL;
+        let mut delay = POLL_INTERVAL;
         let mut has_failed = false;
 
         loop {
-            pause = RETRY_MAX.min(pause * 2);
-            sleep(pause).await;
+            delay = RETRY_MAX.min(delay * 2);
+            sleep(delay).await;
 
             let _guard = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
@@ -450,18 +451,19 @@ impl VolumeManager {
             .and_then(|(namespace, claim)| MountSpec::of_claim(&self.cluster.volume(namespace, claim)?));
         let inline: Vec<_> =
             pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(MountSpec::of_pod).collect();
-        let wanted = claimed
+        let mount_spec = claimed
             .into_iter()
             .chain(inline)
             .find(|spec| spec.target(&record.pod_uid) == record.target)
             .ok_or(VolumeError::NoVolume)?;
 
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
-        let PublishPlan { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.capabilities)?;
+        let csi_driver = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
+        let PublishPlan { mut request, secret, .. } =
+            publish::plan(&pod, &mount_spec, &csi_driver, &driver.capabilities)?;
         request.secrets = self.cluster.secrets(secret.as_ref()).await?;
         request.readonly = record.read_only;
-        if let Some((volume, (uid, _))) = wanted.csi().zip(record.attachment.as_ref()) {
+        if let Some((volume, (uid, _))) = mount_spec.csi().zip(record.attachment.as_ref()) {
             let attachment = self.attachment(volume, Duration::ZERO).await?;
             if meta::uid(&attachment) != uid {
                 return Err(VolumeError::Reattached);
@@ -469,15 +471,15 @@ impl VolumeManager {
             request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
         }
 
-        self.add_tokens(&pod, &object, &mut request).await?;
-        self.publish(&driver, &wanted, request).await
+        self.add_tokens(&pod, &csi_driver, &mut request).await?;
+        self.publish(&driver, &mount_spec, request).await
     }
 
     /// Expands the volume when its object grows, for as long as the record exists.
     async fn expansion_loop(self: Arc<Self>, record: MountRecord) -> TaskResult {
         let Some((namespace, claim)) = &record.claim else { return Ok(()) };
         let mut seen_bytes = 0;
-        let mut pause = POLL_INTERVAL;
+        let mut delay = POLL_INTERVAL;
 
         loop {
             let guard = self.lock_volume(&record).await;
@@ -485,25 +487,27 @@ impl VolumeManager {
                 return Ok(());
             }
 
-            let object = self.cluster.volume(namespace, claim);
-            let volume =
-                object.as_deref().and_then(CsiVolume::of).filter(|volume| volume.source.volume_handle == record.handle);
+            let persistent_volume = self.cluster.volume(namespace, claim);
+            let volume = persistent_volume
+                .as_deref()
+                .and_then(CsiVolume::of)
+                .filter(|volume| volume.source.volume_handle == record.handle);
             if let Some(volume) = volume.filter(|volume| size_bytes(volume.spec) != seen_bytes) {
                 let expanded = expansion::reconcile(&*self.cluster, &self.registry, &record, volume).await;
                 match report_round(&*self.cluster, expanded) {
                     Some(true) => {
                         seen_bytes = size_bytes(volume.spec);
-                        pause = POLL_INTERVAL;
+                        delay = POLL_INTERVAL;
                     }
                     _ => {
                         tracing::debug!(claim, "the volume is not expanded yet");
-                        pause = RETRY_MAX.min(pause * 2);
+                        delay = RETRY_MAX.min(delay * 2);
                     }
                 }
             }
 
             drop(guard);
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 }

@@ -31,7 +31,7 @@ fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
     let mut flags = MsFlags::empty();
     let mut data = format!("addr={address}");
     let mut versions = vec!["4.2", "4.1", "4.0"];
-    for option in options.iter().flat_map(|several| several.split(',')) {
+    for option in options.iter().flat_map(|list| list.split(',')) {
         match (FLAGS.iter().find(|(name, _)| *name == option), option.split_once('=')) {
             (Some((_, flag)), _) => flags |= *flag,
             (_, Some(("vers" | "nfsvers", "4"))) => {}

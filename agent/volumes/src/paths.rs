@@ -25,16 +25,16 @@ impl KubeletDir {
     /// Creates the directory as a shared mount, so that driver mounts propagate to the node and unmounts propagate to
     /// all pod helpers.
     pub fn share(&self) -> Result<(), VolumeError> {
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _guard = ONE_AT_A_TIME.lock();
+        static SHARE_LOCK: Mutex<()> = Mutex::new(());
+        let _guard = SHARE_LOCK.lock();
         ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
 
         let share = || -> io::Result<()> {
             let dir = self.0.canonicalize()?;
             let no_value = None::<&str>;
-            let found = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
-            if !found.is_shared {
-                if !found.is_at_path {
+            let containing_mount = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
+            if !containing_mount.is_shared {
+                if !containing_mount.is_at_path {
                     mount(Some(&dir), &dir, no_value, MsFlags::MS_BIND | MsFlags::MS_REC, no_value)?;
                 }
                 mount(no_value, &dir, no_value, MsFlags::MS_SHARED | MsFlags::MS_REC, no_value)?;
@@ -47,13 +47,13 @@ impl KubeletDir {
     /// Removes an empty file or directory, and the empty parents that were created for it.
     pub(crate) fn clear(&self, path: &str) {
         let path = self.to_host_path(path);
-        if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file() || found.len() == 0) {
+        if fs::symlink_metadata(&path).is_ok_and(|metadata| !metadata.is_file() || metadata.len() == 0) {
             let _ = fs::remove_file(&path);
         }
-        let is_ours = |dir: &&Path| dir.strip_prefix(&self.0).is_ok_and(|rest| rest.components().count() > 1);
+        let is_removable = |dir: &&Path| dir.strip_prefix(&self.0).is_ok_and(|rest| rest.components().count() > 1);
         // Below `plugins`, higher directories are shared with other volumes.
         let levels = if path.starts_with(self.0.join("pods")) { usize::MAX } else { 2 };
-        for dir in path.ancestors().take_while(is_ours).take(levels) {
+        for dir in path.ancestors().take_while(is_removable).take(levels) {
             let _ = fs::remove_dir(dir);
         }
     }
@@ -90,14 +90,14 @@ struct Mount {
 /// The mount that contains a path, from a proc_pid_mountinfo(5) table.
 fn mount_of(table: &[u8], path: &Path) -> Mount {
     let table = String::from_utf8_lossy(table);
-    let above = table.lines().filter_map(|line| {
+    let containing = table.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(4);
         let mount_point = fields.next()?.replace("\\040", " ");
         let is_shared = fields.take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
         path.starts_with(&mount_point)
             .then(|| (mount_point.len(), Mount { is_at_path: path == Path::new(&mount_point), is_shared }))
     });
-    above.max_by_key(|(length, _)| *length).unwrap_or_default().1
+    containing.max_by_key(|(length, _)| *length).unwrap_or_default().1
 }
 
 #[cfg(test)]

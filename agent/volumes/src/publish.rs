@@ -28,46 +28,46 @@ pub fn account(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default")
 }
 
-/// `object` is the CSIDriver, or null if there is none.
+/// `csi_driver` is null if there is no CSIDriver.
 pub fn plan(
     pod: &Pod,
-    wanted: &MountSpec,
-    object: &Value,
+    mount_spec: &MountSpec,
+    csi_driver: &Value,
     capabilities: &Capabilities,
 ) -> Result<PublishPlan, VolumeError> {
-    let is_inline = wanted.csi().is_none();
+    let is_inline = mount_spec.csi().is_none();
     let mode = if is_inline { "Ephemeral" } else { "Persistent" };
-    let modes = meta::list_at(object, &["spec", "volumeLifecycleModes"]);
+    let modes = meta::list_at(csi_driver, &["spec", "volumeLifecycleModes"]);
     if (is_inline || !modes.is_empty()) && !modes.iter().any(|supported| supported == mode) {
         return Err(VolumeError::UnsupportedLifecycle(mode));
     }
 
-    let mut planned = of_source(pod, wanted, capabilities);
+    let mut planned = of_source(pod, mount_spec, capabilities);
     let context = &mut planned.request.volume_context;
     // A pod's author must not be able to forge its identity.
     context.retain(|key, _| !is_inline || !key.starts_with(RESERVED));
-    if meta::bool_at(object, &["spec", "podInfoOnMount"]) {
-        let about = [
+    if meta::bool_at(csi_driver, &["spec", "podInfoOnMount"]) {
+        let pod_info = [
             ("pod.name", pod.metadata.name.clone()),
             ("pod.namespace", pod.metadata.namespace.clone()),
             ("pod.uid", pod.metadata.uid.clone()),
             ("serviceAccount.name", Some(account(pod).into())),
             ("ephemeral", Some(is_inline.to_string())),
         ];
-        context.extend(about.map(|(key, value)| (format!("{RESERVED}{key}"), value.unwrap_or_default())));
+        context.extend(pod_info.map(|(key, value)| (format!("{RESERVED}{key}"), value.unwrap_or_default())));
     }
 
     let access = planned.request.volume_capability.get_or_insert_default();
     access.fit(capabilities.has(SINGLE_NODE_MULTI_WRITER));
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
     if let (Some(mount), Some(group)) = (&mut access.mount, group) {
-        match meta::str_at(object, &["spec", "fsGroupPolicy"]) {
+        match meta::str_at(csi_driver, &["spec", "fsGroupPolicy"]) {
             _ if capabilities.has(VOLUME_MOUNT_GROUP) => mount.volume_mount_group = group.to_string(),
             "None" => {}
             "File" => planned.applies_fs_group = true,
             _ => {
                 planned.applies_fs_group =
-                    !mount.fs_type.is_empty() && !wanted.csi().is_some_and(|volume| volume.is_multi_node())
+                    !mount.fs_type.is_empty() && !mount_spec.csi().is_some_and(|volume| volume.is_multi_node())
             }
         }
     }
@@ -75,12 +75,12 @@ pub fn plan(
     Ok(planned)
 }
 
-fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> PublishPlan {
+fn of_source(pod: &Pod, mount_spec: &MountSpec, capabilities: &Capabilities) -> PublishPlan {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let mut request = NodePublishVolumeRequest { target_path: wanted.target(uid), ..Default::default() };
+    let mut request = NodePublishVolumeRequest { target_path: mount_spec.target(uid), ..Default::default() };
     let mut secret = None;
 
-    if let Some(volume) = wanted.csi() {
+    if let Some(volume) = mount_spec.csi() {
         let source = volume.source;
         request.volume_id.clone_from(&source.volume_handle);
         request.volume_context = source.volume_attributes.clone().unwrap_or_default();
@@ -92,8 +92,8 @@ fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> Publ
             request.staging_target_path =
                 format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{digest}/globalmount");
         }
-    } else if let Source::Inline(source) = &wanted.source {
-        request.volume_id = format!("csi-{}", hash(&[uid, &wanted.name]));
+    } else if let Source::Inline(source) = &mount_spec.source {
+        request.volume_id = format!("csi-{}", hash(&[uid, &mount_spec.name]));
         request.volume_context = source.volume_attributes.clone().unwrap_or_default();
         request.volume_capability = Some(capability(&Default::default(), source.fs_type.as_deref()));
         let name = source.node_publish_secret_ref.as_ref().map(|secret| secret.name.clone());

@@ -65,8 +65,8 @@ impl MountRecords {
         Ok(MountRecords { dir, by_target: Mutex::new(records) })
     }
 
-    pub fn find(&self, is_wanted: impl Fn(&MountRecord) -> bool) -> Vec<MountRecord> {
-        self.by_target.lock().values().filter(|record| is_wanted(record)).cloned().collect()
+    pub fn find(&self, predicate: impl Fn(&MountRecord) -> bool) -> Vec<MountRecord> {
+        self.by_target.lock().values().filter(|record| predicate(record)).cloned().collect()
     }
 
     /// All stored records for the same volume.
@@ -80,11 +80,11 @@ impl MountRecords {
         }
 
         let dir = self.dir.clone();
-        let copy = record.clone();
+        let owned_record = record.clone();
         let write = move || -> io::Result<()> {
-            let path = dir.join(hash(&[&copy.target]));
+            let path = dir.join(hash(&[&owned_record.target]));
             let mut file = File::create(path.with_extension("new"))?;
-            file.write_all(&skiff_json::to_vec(&copy)?)?;
+            file.write_all(&skiff_json::to_vec(&owned_record)?)?;
             file.sync_all()?;
             fs::rename(path.with_extension("new"), path)?;
             File::open(&dir)?.sync_all()

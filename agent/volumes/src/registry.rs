@@ -70,12 +70,12 @@ pub struct DriverRegistry {
     dir: KubeletDir,
     cluster: Arc<dyn Cluster>,
     drivers: watch::Sender<BTreeMap<Socket, Driver>>,
-    announcing: Mutex<()>,
+    announce_lock: Mutex<()>,
 }
 
 impl DriverRegistry {
     pub fn new(dir: KubeletDir, cluster: Arc<dyn Cluster>) -> DriverRegistry {
-        DriverRegistry { dir, cluster, drivers: watch::Sender::default(), announcing: Mutex::default() }
+        DriverRegistry { dir, cluster, drivers: watch::Sender::default(), announce_lock: Mutex::default() }
     }
 
     /// The CSI driver of this name.
@@ -86,8 +86,8 @@ impl DriverRegistry {
     /// Finds the newest driver with this name. There may be two during a replacement.
     pub async fn find(&self, kind: DriverKind, name: &str) -> Result<Driver, VolumeError> {
         let find = |drivers: &BTreeMap<Socket, Driver>| {
-            let named = drivers.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
-            named.max_by_key(|(socket, _)| socket.created).map(|(_, driver)| driver.clone())
+            let matching = drivers.iter().filter(|(_, driver)| driver.kind == kind && driver.name == name);
+            matching.max_by_key(|(socket, _)| socket.created).map(|(_, driver)| driver.clone())
         };
         let protocol = if kind == DriverKind::Volumes { "CSI" } else { "DRA" };
         let _ = timeout(START_TIMEOUT, self.drivers.subscribe().wait_for(|drivers| find(drivers).is_some())).await;
@@ -96,15 +96,18 @@ impl DriverRegistry {
 
     /// Watches the sockets. Never returns.
     pub async fn run(self: Arc<Self>) -> TaskResult {
-        let mut known = BTreeMap::new();
+        let mut registration_tasks = BTreeMap::new();
         loop {
-            let found = sockets(&self.dir.0);
-            known.retain(|socket, _| found.contains(socket));
-            self.drivers
-                .send_if_modified(|drivers| drivers.extract_if(.., |socket, _| !found.contains(socket)).count() > 0);
+            let discovered = sockets(&self.dir.0);
+            registration_tasks.retain(|socket, _| discovered.contains(socket));
+            self.drivers.send_if_modified(|drivers| {
+                let count_before = drivers.len();
+                drivers.retain(|socket, _| discovered.contains(socket));
+                drivers.len() < count_before
+            });
 
-            for socket in found {
-                known.entry(socket.clone()).or_insert_with(|| {
+            for socket in discovered {
+                registration_tasks.entry(socket.clone()).or_insert_with(|| {
                     let task = Tasks::new(self.clone()).about(sanitize(&socket.path.to_string_lossy()));
                     task.spawn("driver-registration", move |registry| registry.follow(socket.clone()));
                     task
@@ -126,7 +129,7 @@ impl DriverRegistry {
             drivers.changed().await?;
             sleep(if kind == DriverKind::Volumes { POLL_INTERVAL } else { START_TIMEOUT }).await;
 
-            let _guard = self.announcing.lock().await;
+            let _guard = self.announce_lock.lock().await;
             let names: Vec<_> = self
                 .drivers
                 .borrow()
@@ -136,7 +139,8 @@ impl DriverRegistry {
                 .collect();
             let reported = match kind {
                 DriverKind::Volumes => {
-                    announce::retain_drivers(&*self.cluster, |name| names.iter().any(|known| known == name)).await
+                    announce::retain_drivers(&*self.cluster, |name| names.iter().any(|registered| registered == name))
+                        .await
                 }
                 DriverKind::Devices => announce::retain_slices(&*self.cluster, &names).await,
             };
@@ -147,7 +151,7 @@ impl DriverRegistry {
     }
 
     async fn follow(self: Arc<Self>, socket: Socket) -> TaskResult {
-        let mut pause = POLL_INTERVAL;
+        let mut delay = POLL_INTERVAL;
         let mut has_warned = false;
 
         loop {
@@ -164,7 +168,7 @@ impl DriverRegistry {
                         }
 
                         tracing::debug!("withdrawing the driver: its socket accepts no connections");
-                        pause = POLL_INTERVAL;
+                        delay = POLL_INTERVAL;
                         has_warned = false;
                         self.drivers.send_if_modified(|drivers| drivers.remove(&socket).is_some());
                         // Wait for the driver, or its registrar would get a failure and exit too.
@@ -190,8 +194,8 @@ impl DriverRegistry {
                 tasks::report_success();
             }
 
-            sleep(pause).await;
-            pause = RETRY_MAX.min(pause * 2);
+            sleep(delay).await;
+            delay = RETRY_MAX.min(delay * 2);
         }
     }
 
@@ -247,29 +251,29 @@ impl DriverRegistry {
         if kind == DriverKind::Devices {
             insert(Capabilities::default());
             // Wait for any withdrawal in flight, which would delete what the driver publishes next.
-            drop(self.announcing.lock().await);
+            drop(self.announce_lock.lock().await);
             return Ok(endpoint);
         }
 
         let mut node = NodeClient::new(channel_over(connect(&endpoint).await?));
         let info: NodeGetInfoResponse = call_driver("NodeGetInfo", node.node_get_info(Nothing {})).await?;
         insert(call_driver("NodeGetCapabilities", node.node_get_capabilities(Nothing {})).await?);
-        let _guard = self.announcing.lock().await;
+        let _guard = self.announce_lock.lock().await;
         announce::driver(&*self.cluster, &name, &info).await.map(|()| endpoint)
     }
 }
 
 fn sockets(dir: &Path) -> Vec<Socket> {
-    let within =
+    let entries_of =
         |name: &str| std::fs::read_dir(dir.join(name)).into_iter().flatten().flatten().map(|entry| entry.path());
-    let direct = within("plugins").map(|path| (path.join("csi.sock"), false));
+    let direct = entries_of("plugins").map(|path| (path.join("csi.sock"), false));
 
     let socket = |(path, is_registrar): (PathBuf, bool)| {
         let metadata = std::fs::symlink_metadata(&path).ok().filter(|metadata| metadata.file_type().is_socket())?;
         Some(Socket { path, created: (metadata.mtime(), metadata.mtime_nsec()), is_registrar })
     };
     let mut sockets: Vec<_> =
-        direct.chain(within("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
+        direct.chain(entries_of("plugins_registry").map(|path| (path, true))).filter_map(socket).collect();
 
     // Oldest first, so that a flood of new sockets displaces no existing driver.
     sockets.sort_by_key(|socket| socket.created);

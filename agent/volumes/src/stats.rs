@@ -34,7 +34,8 @@ pub async fn query(registry: &DriverRegistry, record: MountRecord) -> Option<Vol
 
     // A negative value would make the entire summary unparsable.
     let [bytes, inodes] = [1, 2].map(|unit| {
-        usage.iter().copied().find(|entry| entry.unit == unit && entry.available.min(entry.total).min(entry.used) >= 0)
+        let mut of_unit = usage.iter().copied().filter(|entry| entry.unit == unit);
+        of_unit.find(|entry| entry.available.min(entry.total).min(entry.used) >= 0)
     });
     Some(VolumeStats { namespace, claim, bytes, inodes })
 }
