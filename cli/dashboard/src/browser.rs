@@ -11,13 +11,13 @@ fn sudo_user() -> Option<User> {
 
 /// Opens `url` with `$BROWSER` or `xdg-open`. Under sudo, the browser runs as the user who called sudo.
 pub fn open(url: &str) -> std::io::Result<()> {
-    let is_set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    let env_value = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     // Without a display, xdg-open would start a text browser.
-    if ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| is_set(name).is_none()) {
+    if ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| env_value(name).is_none()) {
         return Err(std::io::Error::other("this session has no display"));
     }
 
-    let mut command = tokio::process::Command::new(is_set("BROWSER").unwrap_or("xdg-open".into()));
+    let mut command = tokio::process::Command::new(env_value("BROWSER").unwrap_or("xdg-open".into()));
     if let Some(user) = sudo_user() {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", user.dir);
         command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
@@ -39,9 +39,11 @@ fn socket_owner(table: &str, peer: SocketAddr, port: u16) -> Option<Uid> {
     let SocketAddr::V4(peer) = peer else { return None };
     let entry = |ip: [u8; 4], port: u16| format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip));
     // Only an established socket (01) counts: the kernel lists closed ones as root's.
-    let wanted = [&entry(peer.ip().octets(), peer.port()), &entry([127, 0, 0, 1], port), "01"];
+    let expected_columns = [&entry(peer.ip().octets(), peer.port()), &entry([127, 0, 0, 1], port), "01"];
     let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    Some(Uid::from_raw(rows.find(|row| row.get(1..4) == Some(&wanted[..]))?.get(7)?.parse().ok()?))
+    let row = rows.find(|row| row.get(1..4) == Some(&expected_columns[..]))?;
+    let uid = row.get(7)?.parse().ok()?;
+    Some(Uid::from_raw(uid))
 }
 
 #[cfg(test)]

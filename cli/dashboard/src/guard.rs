@@ -55,7 +55,8 @@ impl Guard {
     pub async fn show_link(&self) {
         let mut tokens = self.tokens.lock().await;
         if tokens.shown.is_none() {
-            (self.show_link)(&self.link(tokens.shown.insert(secret())));
+            let token = tokens.shown.insert(secret());
+            (self.show_link)(&self.link(token));
         }
     }
 

@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite;
 /// The path and query after the route's first segment.
 fn api_path(uri: &Uri) -> &str {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    path[1..].find('/').map_or("/", |at| &path[at + 1..])
+    path[1..].find('/').map_or("/", |index| &path[index + 1..])
 }
 
 fn server_lost() -> Failure {
@@ -44,19 +44,20 @@ pub async fn request(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Failure> {
-    let media = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("application/json");
+    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("application/json");
     let api = upstream.api();
     let lost = upstream.lost();
     let response = tokio::select! {
-        response = api.send(method.as_str(), api_path(&uri), media, body) => response?,
+        response = api.send(method.as_str(), api_path(&uri), content_type, body) => response?,
         () = lost => return Err(server_lost()),
     };
 
-    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|media| media == "application/json");
-    let media = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
-    let head = Response::builder().status(response.status()).header(CONTENT_TYPE, media);
-    let head = response.headers().get_all(WARNING).iter().fold(head, |head, value| head.header(WARNING, value));
-    Ok(head.body(Body::from_stream(response.into_body().into_data_stream().take_until(upstream.lost())))?)
+    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|content_type| content_type == "application/json");
+    let content_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
+    let builder = Response::builder().status(response.status()).header(CONTENT_TYPE, content_type);
+    let builder =
+        response.headers().get_all(WARNING).iter().fold(builder, |builder, value| builder.header(WARNING, value));
+    Ok(builder.body(Body::from_stream(response.into_body().into_data_stream().take_until(upstream.lost())))?)
 }
 
 /// Upgrades before it calls the API, because a browser performs one WebSocket handshake at a time.

@@ -53,30 +53,32 @@ impl Upstream {
     pub(crate) fn lost(&self) -> impl Future<Output = ()> + use<> {
         let mut changes = self.0.subscribe();
         let generation = changes.borrow().generation;
-        async move { drop(changes.wait_for(|now| now.generation != generation).await) }
+        async move { drop(changes.wait_for(|connection| connection.generation != generation).await) }
     }
 
     /// Loads the credentials again whenever the server rejects them, as it does when a token expires.
     pub(crate) async fn renew_credentials(self, load: impl Fn() -> anyhow::Result<Api> + Clone + Send + 'static) {
         let origin = self.origin();
         let ca = self.api().ca;
-        let mut pause = RENEWAL_PERIOD;
+        let mut delay = RENEWAL_PERIOD;
 
         loop {
-            sleep(pause).await;
+            sleep(delay).await;
             let response = timeout(PROBE_TIMEOUT, self.api().send("GET", "/api", "", Default::default())).await;
-            if !response.is_ok_and(|response| response.is_ok_and(|response| response.status() == 401)) {
-                pause = RENEWAL_PERIOD;
+            let is_unauthorized =
+                response.is_ok_and(|response| response.is_ok_and(|response| response.status() == 401));
+            if !is_unauthorized {
+                delay = RENEWAL_PERIOD;
                 continue;
             }
 
             // An exec plugin may prompt for a login each time.
-            pause = (pause * 2).min(MAX_RENEWAL_PERIOD);
+            delay = (delay * 2).min(MAX_RENEWAL_PERIOD);
             // The kubeconfig's current context may have changed, and another cluster's credentials must not be sent.
             if let Ok(Ok(api)) = tokio::task::spawn_blocking(load.clone()).await
                 && (api.host(), &api.ca) == (origin.as_str(), &ca)
             {
-                self.0.send_modify(|now| now.api = api.at(now.api.host().to_owned()));
+                self.0.send_modify(|connection| connection.api = api.at(connection.api.host().to_owned()));
             }
         }
     }
@@ -86,13 +88,13 @@ impl Upstream {
     }
 
     pub(crate) async fn monitor(self) {
-        let first = self.origin();
-        let hosts = watch::Sender::new(vec![first.clone()]);
+        let origin = self.origin();
+        let hosts = watch::Sender::new(vec![origin.clone()]);
 
         let discover = async {
             loop {
-                if let Ok(Some(found)) = timeout(PROBE_TIMEOUT, servers(&self.api())).await {
-                    hosts.send_replace(found.into_iter().chain([first.clone()]).collect());
+                if let Ok(Some(discovered)) = timeout(PROBE_TIMEOUT, servers(&self.api())).await {
+                    hosts.send_replace(discovered.into_iter().chain([origin.clone()]).collect());
                 }
                 sleep(DISCOVERY_PERIOD).await;
             }
@@ -133,12 +135,12 @@ impl Upstream {
             (Err(()), _) => (Some("the server is not ready; it may have lost quorum".into()), false),
         };
 
-        self.0.send_if_modified(|now| {
-            let is_changed = is_lost || now.problem != problem;
-            now.generation += u64::from(is_lost);
-            now.api = now.api.at(host.to_owned());
-            now.problem = problem;
-            is_changed
+        self.0.send_if_modified(|connection| {
+            let has_changed = is_lost || connection.problem != problem;
+            connection.generation += u64::from(is_lost);
+            connection.api = connection.api.at(host.to_owned());
+            connection.problem = problem;
+            has_changed
         });
     }
 }
