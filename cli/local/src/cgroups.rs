@@ -25,8 +25,8 @@ pub fn bases() -> Result<Vec<PathBuf>> {
 }
 
 /// On cgroup v2, creates the instance's cgroup and moves the parent's processes to a leaf.
-pub fn prepare(groups: &[PathBuf], instance: &str) -> Result<()> {
-    for base in groups.iter().filter(|base| can_delegate(base)) {
+pub fn prepare(base_dirs: &[PathBuf], instance: &str) -> Result<()> {
+    for base in base_dirs.iter().filter(|base| can_delegate(base)) {
         let leaf = base.join(LEAF);
         let instance_dir = base.join("skiff").join(instance);
         for dir in [&leaf, &instance_dir] {
@@ -46,7 +46,7 @@ pub fn prepare(groups: &[PathBuf], instance: &str) -> Result<()> {
 
 /// Thaws the frozen pods of an exiting instance. On cgroup v1 a frozen process ignores SIGKILL and blocks the exit of
 /// its PID namespace.
-pub fn thaw(groups: &[PathBuf], instance: &str) {
+pub fn thaw(base_dirs: &[PathBuf], instance: &str) {
     fn thaw_tree(dir: &Path) {
         let state = dir.join("freezer.state");
         if state.exists() {
@@ -56,7 +56,7 @@ pub fn thaw(groups: &[PathBuf], instance: &str) {
             }
         }
     }
-    for base in groups {
+    for base in base_dirs {
         thaw_tree(&base.join("skiff").join(instance));
     }
 }
@@ -69,19 +69,19 @@ fn can_delegate(base: &Path) -> bool {
 
 /// Moves all processes from one cgroup to another and returns their number.
 fn move_all(from: &Path, to: &Path) -> Result<usize> {
-    let list = from.join("cgroup.procs");
-    let available = fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
-    for pid in available.lines() {
+    let procs_path = from.join("cgroup.procs");
+    let pids = fs::read_to_string(&procs_path).with_context(|| format!("read {}", procs_path.display()))?;
+    for pid in pids.lines() {
         // The process may have exited.
         let _ = fs::write(to.join("cgroup.procs"), pid);
     }
-    Ok(available.lines().count())
+    Ok(pids.lines().count())
 }
 
 /// Removes the `skiff/INSTANCE` tree under each base. After the last instance, a cgroup v2 base gets its processes back
 /// from the leaf.
-pub fn remove(groups: &[PathBuf], instance: &str) -> Result<()> {
-    for base in groups {
+pub fn remove(base_dirs: &[PathBuf], instance: &str) -> Result<()> {
+    for base in base_dirs {
         let skiff_dir = base.join("skiff");
         let instance_dir = skiff_dir.join(instance);
         if instance_dir.is_dir() {
@@ -124,9 +124,9 @@ fn restore_from_leaf(base: &Path) -> Result<()> {
 
     let control = base.join("cgroup.subtree_control");
     let enabled = fs::read_to_string(&control)?;
-    let back: Vec<String> = enabled.split_whitespace().map(|controller| format!("-{controller}")).collect();
-    if !back.is_empty() {
-        fs::write(&control, back.join(" "))?;
+    let disable_commands: Vec<String> = enabled.split_whitespace().map(|controller| format!("-{controller}")).collect();
+    if !disable_commands.is_empty() {
+        fs::write(&control, disable_commands.join(" "))?;
     }
 
     move_all(&leaf, base)?;

@@ -136,13 +136,16 @@ impl Folder {
         let agents = agents.max(self.manifest.agents);
         plan::check_size(servers, agents)?;
 
-        let known = self.nodes();
-        for node in node_names(servers, agents).iter().filter(|node| !known.contains(node)) {
+        let existing = self.nodes();
+        for node in node_names(servers, agents).iter().filter(|node| !existing.contains(node)) {
             let files = [self.dir.join(node), self.dir.join(format!("{node}.log"))];
-            if let Some(taken) = files.iter().find(|file| file.symlink_metadata().is_ok())
+            if let Some(conflicting) = files.iter().find(|file| file.symlink_metadata().is_ok())
                 && !has_run(&self.dir, node)
             {
-                bail!("cannot add the node {node}: {} does not belong to the cluster; move it away", taken.display());
+                bail!(
+                    "cannot add the node {node}: {} does not belong to the cluster; move it away",
+                    conflicting.display()
+                );
             }
         }
 
@@ -154,17 +157,17 @@ impl Folder {
     /// Writes the manifest atomically, if it has changed.
     pub fn save(&self) -> Result<()> {
         let file = self.dir.join(MANIFEST);
-        let unfinished = self.dir.join(UNFINISHED);
+        let temp_path = self.dir.join(UNFINISHED);
         let bytes = skiff_json::to_vec_pretty(&self.manifest)?;
         if fs::read(&file).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
 
         let write = || -> io::Result<()> {
-            let mut new = File::create(&unfinished)?;
-            new.write_all(&bytes)?;
-            new.sync_all()?;
-            fs::rename(&unfinished, &file)?;
+            let mut temp_file = File::create(&temp_path)?;
+            temp_file.write_all(&bytes)?;
+            temp_file.sync_all()?;
+            fs::rename(&temp_path, &file)?;
             File::open(&self.dir)?.sync_all()
         };
         write().with_context(|| format!("write {}", file.display()))
@@ -179,18 +182,18 @@ impl Folder {
         for node in self.nodes().iter().rev() {
             for dir in NODE_DIRS.map(|name| self.dir.join(node).join(name)) {
                 reject_mounts(&dir)?;
-                absent_is_ok(skiff_runtime::remove_dir_all(&dir), &dir)?;
+                ignore_not_found(skiff_runtime::remove_dir_all(&dir), &dir)?;
             }
             remove_scheduled_backups(&self.dir.join(node).join("backups"), node)?;
             let _ = fs::remove_dir(self.dir.join(node));
             let log = self.dir.join(format!("{node}.log"));
-            absent_is_ok(fs::remove_file(&log), &log)?;
+            ignore_not_found(fs::remove_file(&log), &log)?;
         }
 
         let cache = self.dir.join(BINARY_CACHE);
-        absent_is_ok(skiff_runtime::remove_dir_all(&cache), &cache)?;
+        ignore_not_found(skiff_runtime::remove_dir_all(&cache), &cache)?;
         for file in FILES.map(|name| self.dir.join(name)) {
-            absent_is_ok(fs::remove_file(&file), &file)?;
+            ignore_not_found(fs::remove_file(&file), &file)?;
         }
 
         if !self.manifest.keep_folder {
@@ -209,19 +212,19 @@ fn remove_scheduled_backups(dir: &Path, server: &str) -> Result<()> {
     for name in entries(dir) {
         let is_scheduled = name.starts_with(&format!("scheduled-{server}-")) && name.ends_with("Z.tar.gz");
         if is_scheduled || name == format!(".{server}.unfinished") {
-            absent_is_ok(fs::remove_file(dir.join(name)), dir)?;
+            ignore_not_found(fs::remove_file(dir.join(name)), dir)?;
         }
     }
 
     // The backups that a user has taken stay, and need the repositories.
     let repositories = dir.join("repositories");
-    let are_own = entries(&repositories).iter().all(|owner| owner.starts_with(&format!("{server}-")));
-    if entries(dir) == ["repositories"] && are_own {
-        absent_is_ok(skiff_runtime::remove_dir_all(repositories), dir)?;
+    let are_all_from_server = entries(&repositories).iter().all(|owner| owner.starts_with(&format!("{server}-")));
+    if entries(dir) == ["repositories"] && are_all_from_server {
+        ignore_not_found(skiff_runtime::remove_dir_all(repositories), dir)?;
     }
 
     if entries(dir).is_empty() {
-        absent_is_ok(fs::remove_dir(dir), dir)?;
+        ignore_not_found(fs::remove_dir(dir), dir)?;
     }
     Ok(())
 }
@@ -273,7 +276,7 @@ fn reject_mounts(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn absent_is_ok(removed: io::Result<()>, path: &Path) -> Result<()> {
+fn ignore_not_found(removed: io::Result<()>, path: &Path) -> Result<()> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("remove {}", path.display()))

@@ -27,27 +27,27 @@ fn length_of(header: [u8; 4]) -> io::Result<usize> {
     Ok(length)
 }
 
-pub fn write(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    out.write_all(&encode(value)?)
+pub fn write(writer: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    writer.write_all(&encode(value)?)
 }
 
-pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
+pub fn read<T: DeserializeOwned>(reader: &mut impl Read) -> io::Result<T> {
     let mut header = [0; 4];
-    from.read_exact(&mut header)?;
+    reader.read_exact(&mut header)?;
     let mut body = vec![0; length_of(header)?];
-    from.read_exact(&mut body)?;
+    reader.read_exact(&mut body)?;
     Ok(skiff_json::from_slice(&body)?)
 }
 
-pub async fn write_async(out: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
-    out.write_all(&encode(value)?).await
+pub async fn write_async(writer: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
+    writer.write_all(&encode(value)?).await
 }
 
-pub async fn read_async<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+pub async fn read_async<T: DeserializeOwned>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let mut header = [0; 4];
-    from.read_exact(&mut header).await?;
+    reader.read_exact(&mut header).await?;
     let mut body = vec![0; length_of(header)?];
-    from.read_exact(&mut body).await?;
+    reader.read_exact(&mut body).await?;
     Ok(skiff_json::from_slice(&body)?)
 }
 

@@ -59,7 +59,8 @@ pub struct Host {
     port: u16,
     /// Present in the process that started a tied instance.
     lifeline: Option<OwnedFd>,
-    child: bool,
+    /// The supervisor is a child of this process, which must reap it.
+    is_child: bool,
 }
 
 impl Host {
@@ -74,14 +75,14 @@ impl Host {
             bail!("a local cluster creates namespaces and network devices, which needs root: run it with sudo");
         }
 
-        let _held = registry::lock(&config.registry)?;
+        let _registry_lock = registry::lock(&config.registry)?;
         registry::sweep(&config.registry)?;
         let others = registry::all(&config.registry);
         let dir = std::path::absolute(&config.dir).with_context(|| format!("resolve {}", config.dir.display()))?;
         ensure_not_running(&others, &config.instance, &dir)?;
 
-        let groups = cgroups::bases()?;
-        cgroups::remove(&groups, &config.instance)?;
+        let cgroup_bases = cgroups::bases()?;
+        cgroups::remove(&cgroup_bases, &config.instance)?;
         registry::remove_device(&config.instance)?;
         let subnet = match config.subnet {
             Some(subnet) => subnet,
@@ -103,7 +104,7 @@ impl Host {
         fs::write(&spec_path, skiff_json::to_vec_pretty(&spec)?)
             .with_context(|| format!("write {}", spec_path.display()))?;
 
-        cgroups::prepare(&groups, &config.instance)?;
+        cgroups::prepare(&cgroup_bases, &config.instance)?;
         let mut argv = config.supervisor_args.clone();
         argv.push(spec_path.display().to_string());
         let Launched { pid, lifeline, ready } = launch::launch(&argv, &dir.join(LOG), &dir.join(BINARY_CACHE))?;
@@ -116,12 +117,12 @@ impl Host {
             subnet: subnet.to_string(),
             dir,
             temporary: config.temporary,
-            groups,
+            groups: cgroup_bases,
         };
         registry::save(&config.registry, &record)?;
 
         let lifeline = config.tied.then_some(lifeline);
-        let mut host = Host { record, socket, registry: config.registry, subnet, port: 0, lifeline, child: true };
+        let mut host = Host { record, socket, registry: config.registry, subnet, port: 0, lifeline, is_child: true };
         match read_ready(ready) {
             Ok(port) => host.port = port,
             Err(error) => {
@@ -146,7 +147,7 @@ impl Host {
     /// Returns whether one was running.
     pub fn stop(dir: &Path, registry: &Path) -> Result<bool> {
         let was_running = Host::find(dir, registry)?.map(Host::shutdown).transpose()?.is_some();
-        let _held = registry::lock(registry)?;
+        let _registry_lock = registry::lock(registry)?;
         registry::sweep(registry)?;
         Ok(was_running)
     }
@@ -157,7 +158,15 @@ impl Host {
         let Some(record) = record else { return Ok(None) };
         let socket = record.dir.join(SOCKET);
         let subnet = record.subnet.parse()?;
-        Ok(Some(Host { socket, record, registry: registry.to_owned(), subnet, port: 0, lifeline: None, child: false }))
+        Ok(Some(Host {
+            socket,
+            record,
+            registry: registry.to_owned(),
+            subnet,
+            port: 0,
+            lifeline: None,
+            is_child: false,
+        }))
     }
 
     pub fn instance(&self) -> &str {
@@ -252,7 +261,7 @@ impl Host {
     }
 
     /// Translates a PID in the instance to the root PID namespace.
-    pub fn outer_pid(&self, inner: i32) -> Result<i32> {
+    pub fn outer_pid(&self, inner_pid: i32) -> Result<i32> {
         let pid_namespace =
             fs::read_link(format!("/proc/{}/ns/pid", self.record.pid)).context("find the instance's PID namespace")?;
         let pids = fs::read_dir("/proc")
@@ -266,12 +275,12 @@ impl Host {
             }
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             let line = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
-            if line.split_ascii_whitespace().last().and_then(|last| last.parse().ok()) == Some(inner) {
+            if line.split_ascii_whitespace().last().and_then(|last| last.parse().ok()) == Some(inner_pid) {
                 return Ok(pid);
             }
         }
 
-        bail!("process {inner} of the instance {} no longer exists", self.record.instance)
+        bail!("process {inner_pid} of the instance {} no longer exists", self.record.instance)
     }
 
     /// Stops all of the cluster's processes and cleans up after them.
@@ -283,7 +292,7 @@ impl Host {
 
     fn stop_and_clean_up(&mut self) -> Result<()> {
         self.wait_for_exit()?;
-        let _held = registry::lock(&self.registry)?;
+        let _registry_lock = registry::lock(&self.registry)?;
         registry::clean_up(&self.registry, &self.record)
     }
 
@@ -291,25 +300,25 @@ impl Host {
         self.lifeline = None;
 
         let pid = Pid::from_raw(self.record.pid);
-        let start = Instant::now();
+        let started_at = Instant::now();
         while self.is_running(pid) {
-            if start.elapsed() > Duration::from_secs(2) && self.record.is_alive() {
+            if started_at.elapsed() > Duration::from_secs(2) && self.record.is_alive() {
                 // The PID has not been reused: its start time was just checked.
                 let _ = kill(pid, Signal::SIGKILL);
             }
             self.record.thaw_if_exiting();
-            if start.elapsed() > EXIT_TIMEOUT {
+            if started_at.elapsed() > EXIT_TIMEOUT {
                 bail!("the supervisor (pid {pid}) did not exit: a process of the local cluster is stuck in the kernel");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
 
-        self.child = false;
+        self.is_child = false;
         Ok(())
     }
 
     fn is_running(&self, pid: Pid) -> bool {
-        if self.child {
+        if self.is_child {
             // Also reaps it.
             return matches!(waitpid(pid, Some(WaitPidFlag::WNOHANG)), Ok(WaitStatus::StillAlive));
         }
@@ -324,7 +333,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if self.lifeline.take().is_some()
-            && self.child
+            && self.is_child
             && let Err(error) = self.stop_and_clean_up()
         {
             tracing::warn!(%error, "failed to clean up the local cluster; the next start will retry");

@@ -27,11 +27,11 @@ pub struct Launched {
 
 /// Starts the supervisor; `argv` are the arguments after the program's name. Its output goes to `log`.
 pub fn launch(argv: &[String], log: &Path, binary_cache: &Path) -> Result<Launched> {
-    let text = |text: &str| CString::new(text).with_context(|| format!("the argument {text:?} contains a NUL byte"));
-    let program = text("/proc/self/exe")?;
-    let mut args = vec![text("skiff")?];
+    let c_string = |arg: &str| CString::new(arg).with_context(|| format!("the argument {arg:?} contains a NUL byte"));
+    let program = c_string("/proc/self/exe")?;
+    let mut args = vec![c_string("skiff")?];
     for arg in argv {
-        args.push(text(arg)?);
+        args.push(c_string(arg)?);
     }
 
     let mut variables: BTreeMap<_, _> = std::env::vars_os().collect();

@@ -64,7 +64,7 @@ pub fn address6(ipv4: Ipv4Addr) -> IpAddr {
 /// instances rarely collide.
 pub fn free_subnet(used: &[Cidr], start: u8) -> Result<Cidr> {
     (0..=255u8)
-        .map(|step| Cidr::around(Ipv4Addr::new(172, 31, start.wrapping_add(step), 0), 24))
+        .map(|offset| Cidr::around(Ipv4Addr::new(172, 31, start.wrapping_add(offset), 0), 24))
         .find(|subnet| !used.iter().any(|range| range.prefix() > 0 && range.overlaps(subnet)))
         .context("every subnet of 172.31.0.0/16 is in use by this machine's routes or by other local clusters: specify a subnet")
 }

@@ -62,6 +62,7 @@ impl Publisher {
             // Its port is free only when the task has ended.
             let _ = task.await;
         }
+
         for port in ports {
             if !self.listeners.contains_key(port) {
                 let listener = TcpListener::bind(port.listen).await.with_context(|| format!("publish {port}"))?;
@@ -82,12 +83,18 @@ async fn serve(listener: TcpListener, port: u16, switch: Arc<File>, nodes: watch
 }
 
 /// Tries each node, starting with the last one that accepted: a hostPort is open on one node only.
-async fn proxy(mut client: TcpStream, port: u16, switch: Arc<File>, mut nodes: Vec<Ipv4Addr>, last: Arc<AtomicU32>) {
-    let first = last.load(Ordering::Relaxed);
-    nodes.sort_by_key(|node| node.to_bits() != first);
+async fn proxy(
+    mut client: TcpStream,
+    port: u16,
+    switch: Arc<File>,
+    mut nodes: Vec<Ipv4Addr>,
+    last_node: Arc<AtomicU32>,
+) {
+    let preferred = last_node.load(Ordering::Relaxed);
+    nodes.sort_by_key(|node| node.to_bits() != preferred);
     for node in nodes {
         let Ok(mut server) = dial(&switch, (node, port).into()).await else { continue };
-        last.store(node.to_bits(), Ordering::Relaxed);
+        last_node.store(node.to_bits(), Ordering::Relaxed);
         let _ = (client.set_nodelay(true), server.set_nodelay(true));
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
         return;

@@ -111,15 +111,15 @@ pub fn save(folder: &Path, record: &Record) -> Result<()> {
 pub fn all(folder: &Path) -> Vec<Record> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
-        .filter(|entry| entry.path().extension().is_some_and(|end| end == "json"))
+        .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "json"))
         .filter_map(|entry| skiff_json::from_slice(&fs::read(entry.path()).ok()?).ok())
         .collect()
 }
 
 /// Cleans up dead instances and returns their records, after waiting for exiting ones. The caller must hold [`lock`].
 pub fn sweep(folder: &Path) -> Result<Vec<Record>> {
-    let start = Instant::now();
-    while all(folder).iter().any(Record::thaw_if_exiting) && start.elapsed() < EXIT_TIMEOUT {
+    let started_at = Instant::now();
+    while all(folder).iter().any(Record::thaw_if_exiting) && started_at.elapsed() < EXIT_TIMEOUT {
         std::thread::sleep(Duration::from_millis(5));
     }
     let dead: Vec<Record> = all(folder).into_iter().filter(|record| !record.is_alive()).collect();

@@ -35,9 +35,8 @@ impl Relays {
         let resolvers = loopback_resolvers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
         for (node, namespace) in nodes {
             for address in &resolvers {
-                if self.0.insert((node.clone(), *address))
-                    && let Err(error) = start(namespace, SocketAddr::new(*address, 53))
-                {
+                let is_new = self.0.insert((node.clone(), *address));
+                if is_new && let Err(error) = start(namespace, SocketAddr::new(*address, 53)) {
                     eprintln!("{node} cannot use the resolver at {address}: {error:#}");
                 }
             }
@@ -71,10 +70,10 @@ async fn relay_udp(node: Arc<UdpSocket>, resolver: SocketAddr) {
         let Ok((length, client)) = node.recv_from(&mut message).await else { continue };
         let node = node.clone();
         spawn_bounded(async move {
-            let machine = UdpSocket::bind((resolver.ip(), 0)).await?;
-            machine.connect(resolver).await?;
-            machine.send(&message[..length]).await?;
-            let length = machine.recv(&mut message).await?;
+            let upstream = UdpSocket::bind((resolver.ip(), 0)).await?;
+            upstream.connect(resolver).await?;
+            upstream.send(&message[..length]).await?;
+            let length = upstream.recv(&mut message).await?;
             node.send_to(&message[..length], client).await.map(drop)
         });
     }

@@ -146,22 +146,22 @@ async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -
     let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(64);
     tokio::spawn(listen(listeners.control, requests_tx));
 
-    let mut ended = signal(SignalKind::child()).context("watch for exited processes")?;
-    let mut stop = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
-    let mut parent = tokio::task::spawn(parent_gone(lifeline, supervisor.spec.tied));
+    let mut child_exits = signal(SignalKind::child()).context("watch for exited processes")?;
+    let mut terminate = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
+    let mut parent = tokio::task::spawn(wait_for_parent_exit(lifeline, supervisor.spec.tied));
     let mut relays = Relays::default();
-    let uplink = supervisor.spec.uplink;
+    let has_uplink = supervisor.spec.uplink;
 
     loop {
-        if uplink {
+        if has_uplink {
             relays.reconcile(supervisor.switch.ports().iter().map(|(name, port)| (name, &port.namespace)));
         }
         tokio::select! {
-            () = tokio::time::sleep(resolver::RELOAD_EVERY), if uplink => {}
-            _ = ended.recv() => {
+            () = tokio::time::sleep(resolver::RELOAD_EVERY), if has_uplink => {}
+            _ = child_exits.recv() => {
                 for name in supervisor.children.reap() {
-                    let how = supervisor.children.get(&name).and_then(|child| child.ended.clone());
-                    eprintln!("{name} exited: {}", how.unwrap_or_default());
+                    let outcome = supervisor.children.get(&name).and_then(|child| child.ended.clone());
+                    eprintln!("{name} exited: {}", outcome.unwrap_or_default());
                 }
             }
             Some((request, respond)) = requests.recv() => {
@@ -175,7 +175,7 @@ async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -
                     return Ok(());
                 }
             }
-            _ = stop.recv() => return Ok(()),
+            _ = terminate.recv() => return Ok(()),
             _ = &mut parent => return Ok(()),
         }
         supervisor.publish_live();
@@ -183,8 +183,8 @@ async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -
 }
 
 /// Completes when the parent closes its end of the pipe. Never completes for an untied instance.
-async fn parent_gone(lifeline: File, tied: bool) {
-    if !tied {
+async fn wait_for_parent_exit(lifeline: File, is_tied: bool) {
+    if !is_tied {
         return std::future::pending().await;
     }
     if let Ok(mut pipe) = tokio::net::unix::pipe::Receiver::from_file(lifeline) {
@@ -264,13 +264,13 @@ impl Supervisor {
     }
 
     async fn wait_for_exit(&mut self, name: &str) -> Result<()> {
-        let start = Instant::now();
+        let started_at = Instant::now();
         loop {
             self.children.reap();
             if !self.children.is_running(name) {
                 return Ok(());
             }
-            if start.elapsed() > EXIT_TIMEOUT {
+            if started_at.elapsed() > EXIT_TIMEOUT {
                 bail!("{name} was killed but did not exit: it is stuck in the kernel");
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -311,9 +311,9 @@ impl Supervisor {
         let live =
             nodes.filter(|(name, port)| plan::is_server(name) && port.cut.is_none() && self.children.is_running(name));
         let live: LiveServers = live.map(|(name, port)| (name.clone(), port.address)).collect();
-        self.live.send_if_modified(|now| {
-            let has_changed = *now != live;
-            *now = live;
+        self.live.send_if_modified(|current| {
+            let has_changed = *current != live;
+            *current = live;
             has_changed
         });
     }

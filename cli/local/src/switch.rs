@@ -15,7 +15,7 @@ use crate::plan;
 use crate::spec::Direction;
 
 const BRIDGE: &str = "switch";
-const INSIDE: &str = "eth0";
+const NODE_DEVICE: &str = "eth0";
 const CUTS: &str = "cuts";
 const MTU: u32 = 1500;
 /// Hooks of a device (enum nf_dev_hooks).
@@ -49,9 +49,9 @@ impl Switch {
         let namespace = netns::create()?;
         let (rt, nft, bridge) = netns::inside_file(&namespace, || -> Result<_> {
             let mut rt = Rt::open()?;
-            up(&mut rt, "lo")?;
+            bring_up(&mut rt, "lo")?;
             rt.add_bridge(BRIDGE)?;
-            let bridge = up(&mut rt, BRIDGE)?.index;
+            let bridge = bring_up(&mut rt, BRIDGE)?.index;
             rt.add_address(address(bridge, subnet, plan::SWITCH_HOST)?)?;
             // Bridged packets must bypass iptables. Without these sysctls they already do.
             let _ = netns::set_parameter("net/bridge/bridge-nf-call-iptables", "0");
@@ -82,37 +82,37 @@ impl Switch {
     fn add(&mut self, name: &str) -> Result<Port> {
         let ip = plan::address(self.subnet, name)?;
         let namespace = netns::create()?;
-        let near_end = VethEnd { name, mac: None, namespace: None };
-        let far_end = VethEnd { name: INSIDE, mac: None, namespace: Some(namespace.as_fd()) };
-        self.rt.add_veth(near_end, far_end, MTU, "")?;
-        let link = up(&mut self.rt, name)?;
+        let local_end = VethEnd { name, mac: None, namespace: None };
+        let peer_end = VethEnd { name: NODE_DEVICE, mac: None, namespace: Some(namespace.as_fd()) };
+        self.rt.add_veth(local_end, peer_end, MTU, "")?;
+        let link = bring_up(&mut self.rt, name)?;
         self.rt.set_master(link.index, self.bridge)?;
 
         let subnet = self.subnet;
         let has_uplink = self.uplink.is_some();
         netns::inside_file(&namespace, || -> Result<()> {
             let mut rt = Rt::open()?;
-            up(&mut rt, "lo")?;
+            bring_up(&mut rt, "lo")?;
 
             // Addresses are unique, and duplicate address detection would delay IPv6 by two seconds. A kernel without
             // IPv6 lacks this sysctl.
-            let has_ipv6 = netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/accept_dad"), "0").is_ok()
-                && netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/disable_ipv6"), "0").is_ok();
-            let inside = up(&mut rt, INSIDE)?;
+            let has_ipv6 = netns::set_parameter(&format!("net/ipv6/conf/{NODE_DEVICE}/accept_dad"), "0").is_ok()
+                && netns::set_parameter(&format!("net/ipv6/conf/{NODE_DEVICE}/disable_ipv6"), "0").is_ok();
+            let device = bring_up(&mut rt, NODE_DEVICE)?;
             if has_ipv6 {
-                rt.add_address(Address { prefix: 64, ..Address::host(inside.index, plan::address6(ip), 0) })?;
+                rt.add_address(Address { prefix: 64, ..Address::host(device.index, plan::address6(ip), 0) })?;
             }
             rt.add_address(Address {
-                index: inside.index,
+                index: device.index,
                 ip: ip.into(),
                 prefix: subnet.prefix(),
                 scope: libc::RT_SCOPE_UNIVERSE,
             })?;
 
             if has_uplink {
-                let everywhere = Cidr::around(Ipv4Addr::UNSPECIFIED, 0);
+                let default_route = Cidr::around(Ipv4Addr::UNSPECIFIED, 0);
                 let via = subnet.nth(plan::UPLINK_HOST);
-                rt.add_route(&Route { via, ..Route::direct(everywhere, inside.index, libc::RTPROT_STATIC) })?;
+                rt.add_route(&Route { via, ..Route::direct(default_route, device.index, libc::RTPROT_STATIC) })?;
             }
             Ok(())
         })??;
@@ -123,7 +123,7 @@ impl Switch {
     /// Drops a node's packets, including ARP, at its port. The link stays up.
     pub fn cut(&mut self, name: &str, direction: Direction) -> Result<()> {
         self.heal(name)?;
-        let port = self.ports.get_mut(name).ok_or_else(|| unknown(name))?;
+        let port = self.ports.get_mut(name).ok_or_else(|| unknown_node(name))?;
 
         let mut batch = Batch::new(Family::Netdev, CUTS);
         batch.add_table();
@@ -138,7 +138,7 @@ impl Switch {
     }
 
     pub fn heal(&mut self, name: &str) -> Result<()> {
-        let port = self.ports.get_mut(name).ok_or_else(|| unknown(name))?;
+        let port = self.ports.get_mut(name).ok_or_else(|| unknown_node(name))?;
         let Some(direction) = port.cut else { return Ok(()) };
         let mut batch = Batch::new(Family::Netdev, CUTS);
         for (_, chain) in hooks(name, direction) {
@@ -154,14 +154,14 @@ impl Switch {
     pub fn add_uplink(&mut self, instance: &str) -> Result<()> {
         let name = plan::uplink_device(instance);
         let mut root = Rt::open()?;
-        let near_end = VethEnd { name: &name, mac: None, namespace: None };
-        let far_end = VethEnd { name: "uplink", mac: None, namespace: Some(self.namespace.as_fd()) };
-        root.add_veth(near_end, far_end, MTU, "")?;
-        let link = up(&mut root, &name)?;
+        let local_end = VethEnd { name: &name, mac: None, namespace: None };
+        let peer_end = VethEnd { name: "uplink", mac: None, namespace: Some(self.namespace.as_fd()) };
+        root.add_veth(local_end, peer_end, MTU, "")?;
+        let link = bring_up(&mut root, &name)?;
         root.add_address(address(link.index, self.subnet, plan::UPLINK_HOST)?)?;
 
-        let other = up(&mut self.rt, "uplink")?;
-        self.rt.set_master(other.index, self.bridge)?;
+        let switch_link = bring_up(&mut self.rt, "uplink")?;
+        self.rt.set_master(switch_link.index, self.bridge)?;
         netns::set_parameter("net/ipv4/ip_forward", "1")?;
 
         let mut nft = Nft::open()?;
@@ -206,11 +206,11 @@ fn hooks(name: &str, direction: Direction) -> Vec<(u32, String)> {
     }
 }
 
-fn unknown(name: &str) -> anyhow::Error {
+fn unknown_node(name: &str) -> anyhow::Error {
     anyhow!("no node {name} was started")
 }
 
-fn up(rt: &mut Rt, name: &str) -> Result<Link> {
+fn bring_up(rt: &mut Rt, name: &str) -> Result<Link> {
     let link = rt.link(name)?.with_context(|| format!("the device {name} does not exist"))?;
     rt.set_up(link.index)?;
     Ok(link)
