@@ -104,7 +104,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     let arguments = crate::config_file::complete(&root, arguments)?;
     skiff_daemon::debug::set_arguments(&arguments);
 
-    let wants_summary = arguments.iter().any(|word| word == "-h");
+    let wants_summary = arguments.iter().any(|argument| argument == "-h");
     let root = if wants_summary { crate::help::with_short_summaries(root) } else { root };
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());

@@ -45,9 +45,10 @@ enum Verb {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Status { output, cluster } => {
-            let now = cluster.api()?.rotation("").await?;
-            let data = skiff_json::json!({"step": now.step, "old": now.old, "new": now.new, "waiting": now.waiting});
-            output.print(&data, || describe(&now))?;
+            let state = cluster.api()?.rotation("").await?;
+            let data =
+                skiff_json::json!({"step": state.step, "old": state.old, "new": state.new, "waiting": state.waiting});
+            output.print(&data, || describe(&state))?;
         }
         Verb::Rotate { issue, finish, timeout, cluster } => {
             let step = if issue {
@@ -71,59 +72,59 @@ async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow:
     if step != "trust" {
         let trusted = split_certificates(&api.ca);
         ensure!(
-            split_certificates(&current.bundle).iter().all(|authority| trusted.contains(authority)),
+            split_certificates(&current.bundle).iter().all(|ca| trusted.contains(ca)),
             "the current kubeconfig does not trust both CAs yet and would be locked out: copy admin.kubeconfig from a server again"
         );
     }
     if step == "finish" && current.step == "issue" {
         let issuer = api.certificate().and_then(issuer_hash);
         let bundle = split_certificates(&current.bundle);
-        let new = bundle.first().and_then(|pem| skiff_identity::hash(pem).ok());
+        let new_ca = bundle.first().and_then(|pem| skiff_identity::hash(pem).ok());
         ensure!(
-            issuer.is_none() || issuer == new,
+            issuer.is_none() || issuer == new_ca,
             "the current kubeconfig's certificate is from the old CA and would be locked out: copy admin.kubeconfig from a server again"
         );
     }
 
-    let mut now = api.rotation(step).await?;
+    let mut rotation = api.rotation(step).await?;
     let poller = Poller::new(POLL_INTERVAL, timeout);
     let mut printed = Vec::new();
-    while !now.waiting.is_empty() {
-        if printed != now.waiting {
-            print_text(&format!("waiting for {}\n", now.waiting.join(", ")))?;
-            printed.clone_from(&now.waiting);
+    while !rotation.waiting.is_empty() {
+        if printed != rotation.waiting {
+            print_text(&format!("waiting for {}\n", rotation.waiting.join(", ")))?;
+            printed.clone_from(&rotation.waiting);
         }
         if poller.has_expired() {
             bail!(
                 "the step {step:?} has started, but after {} s it is still waiting for {}. The cluster keeps working meanwhile; run the same command again",
                 timeout.as_secs(),
-                now.waiting.join(", ")
+                rotation.waiting.join(", ")
             );
         }
 
         poller.pause().await;
-        now = match api.rotation("").await {
-            Ok(now) => now,
+        rotation = match api.rotation("").await {
+            Ok(rotation) => rotation,
             // Connections to the servers are re-established during this step.
             Err(error) if poller.has_expired() => return Err(error),
             Err(_) => continue,
         };
     }
-    print_text(&describe(&now))
+    print_text(&describe(&rotation))
 }
 
-fn describe(now: &pb::Rotation) -> String {
-    let next = match now.step.as_str() {
-        _ if !now.waiting.is_empty() => format!("waiting for {}\n", now.waiting.join(", ")),
+fn describe(rotation: &pb::Rotation) -> String {
+    let next = match rotation.step.as_str() {
+        _ if !rotation.waiting.is_empty() => format!("waiting for {}\n", rotation.waiting.join(", ")),
         "trust" => "next: replace distributed kubeconfigs (server/admin.kubeconfig is regenerated), and restart pods that read their ca.crt only at startup; then skiff ca rotate --issue\n"
             .to_owned(),
         "issue" => "next: replace kubeconfigs that have certificates from the old CA; then skiff ca rotate --finish\n".to_owned(),
         _ => String::new(),
     };
 
-    let old = &now.old;
-    let new = &now.new;
-    match now.step.as_str() {
+    let old = &rotation.old;
+    let new = &rotation.new;
+    match rotation.step.as_str() {
         "" => "no CA rotation was started\n".to_owned(),
         "trust" => format!("{new} is trusted alongside {old}, which still issues certificates\n{next}"),
         "issue" => format!("{new} issues certificates, and {old} is still trusted\n{next}"),
