@@ -93,7 +93,7 @@ impl Template {
         let wrapped = if text.contains('{') { text.to_owned() } else { format!("{{{text}}}") };
         let mut rest = wrapped.as_str();
         // Unfinished ranges, the innermost last; the first entry is the template itself.
-        let mut open: Vec<(Vec<Step>, Vec<Node>)> = vec![(Vec::new(), Vec::new())];
+        let mut ranges: Vec<(Vec<Step>, Vec<Node>)> = vec![(Vec::new(), Vec::new())];
 
         while !rest.is_empty() {
             let node = match rest.strip_prefix('{') {
@@ -103,28 +103,29 @@ impl Template {
                     Node::Text(text.to_owned())
                 }
                 Some(inner) => {
-                    let end = closing(inner).ok_or_else(|| format!("no }} closes {{{inner}"))?;
+                    let end = find_closing_brace(inner).ok_or_else(|| format!("no }} closes {{{inner}"))?;
                     let action = inner[..end].trim();
                     rest = &inner[end + 1..];
                     if action == "end" {
-                        let (path, nodes) = open.pop().filter(|_| !open.is_empty()).ok_or("{end} without {range}")?;
+                        let (path, nodes) =
+                            ranges.pop().filter(|_| !ranges.is_empty()).ok_or("{end} without {range}")?;
                         Node::Range(path, nodes)
                     } else if let Some(path) = action.strip_prefix("range ") {
-                        open.push((parse_path(path.trim())?, Vec::new()));
+                        ranges.push((parse_path(path.trim())?, Vec::new()));
                         continue;
                     } else if action.starts_with(['"', '\'']) {
-                        Node::Text(literal(action)?)
+                        Node::Text(parse_literal(action)?)
                     } else {
                         Node::Path(parse_path(action)?)
                     }
                 }
             };
-            let (_, nodes) = open.last_mut().ok_or("{end} without {range}")?;
+            let (_, nodes) = ranges.last_mut().ok_or("{end} without {range}")?;
             nodes.push(node);
         }
 
-        match open.pop() {
-            Some((_, nodes)) if open.is_empty() => Ok(Template(nodes)),
+        match ranges.pop() {
+            Some((_, nodes)) if ranges.is_empty() => Ok(Template(nodes)),
             _ => Err("{range} without {end}".into()),
         }
     }
@@ -137,14 +138,14 @@ impl Template {
 }
 
 /// Finds the closing brace, ignoring braces in quotes.
-fn closing(text: &str) -> Option<usize> {
+fn find_closing_brace(text: &str) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
-    for (at, character) in text.char_indices() {
+    for (offset, character) in text.char_indices() {
         match (quote, character) {
             _ if is_escaped => is_escaped = false,
             (_, '\\') => is_escaped = true,
-            (None, '}') => return Some(at),
+            (None, '}') => return Some(offset),
             (None, '"' | '\'') => quote = Some(character),
             (Some(open), character) if open == character => quote = None,
             _ => {}
@@ -154,7 +155,7 @@ fn closing(text: &str) -> Option<usize> {
 }
 
 /// Parses a quoted string with `\n` and `\t` escapes.
-fn literal(text: &str) -> Result<String, InvalidJsonPath> {
+fn parse_literal(text: &str) -> Result<String, InvalidJsonPath> {
     let quote = text.chars().next().unwrap_or('"');
     let inner = text
         .strip_prefix(quote)
@@ -173,20 +174,20 @@ fn parse_path(text: &str) -> Result<Vec<Step>, InvalidJsonPath> {
             '.' if chars.peek() == Some(&'.') => {
                 chars.next();
                 steps.push(Step::Descend);
-                let name = field(&mut chars);
+                let name = read_field_name(&mut chars);
                 if !name.is_empty() {
                     steps.push(name_step(name));
                 }
             }
             '.' => {
-                let name = field(&mut chars);
+                let name = read_field_name(&mut chars);
                 if !name.is_empty() {
                     steps.push(name_step(name));
                 }
             }
-            '[' => steps.push(bracket(&inside(&mut chars, text)?)?),
+            '[' => steps.push(parse_bracket(&read_bracketed(&mut chars, text)?)?),
             character if steps.is_empty() => {
-                let name = field(&mut chars);
+                let name = read_field_name(&mut chars);
                 steps.push(name_step(format!("{character}{name}")));
             }
             character => return Err(format!("{character:?} was not expected in the path {text:?}").into()),
@@ -200,7 +201,7 @@ fn name_step(name: String) -> Step {
 }
 
 /// Reads a field name. A backslash escapes the next character.
-fn field(chars: &mut Peekable<Chars<'_>>) -> String {
+fn read_field_name(chars: &mut Peekable<Chars<'_>>) -> String {
     let mut name = String::new();
     while let Some(&character) = chars.peek() {
         match character {
@@ -218,7 +219,7 @@ fn field(chars: &mut Peekable<Chars<'_>>) -> String {
 }
 
 /// Reads up to the matching closing bracket.
-fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, InvalidJsonPath> {
+fn read_bracketed(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, InvalidJsonPath> {
     let mut depth = 1;
     let mut quote = None;
     let mut text = String::new();
@@ -239,7 +240,7 @@ fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, Invalid
     Err(format!("no ] closes a [ in the path {path:?}").into())
 }
 
-fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
+fn parse_bracket(text: &str) -> Result<Step, InvalidJsonPath> {
     let text = text.trim();
     if let Some(filter) = text.strip_prefix("?(").and_then(|rest| rest.strip_suffix(')')) {
         return parse_filter(filter);
@@ -253,7 +254,7 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
         return Ok(Step::Field(text[1..text.len() - 1].replace('\\', "")));
     }
     if text.contains(',') {
-        return Ok(Step::Union(text.split(',').map(bracket).collect::<Result<_, InvalidJsonPath>>()?));
+        return Ok(Step::Union(text.split(',').map(parse_bracket).collect::<Result<_, InvalidJsonPath>>()?));
     }
 
     let number = |part: &str| {
@@ -269,7 +270,7 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
 }
 
 fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
-    let Some((left, operator, right)) = comparison(text) else {
+    let Some((left, operator, right)) = split_comparison(text) else {
         return Ok(Step::Filter(parse_path(text.trim())?, None));
     };
 
@@ -278,7 +279,7 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
     let operand = if right.starts_with(['@', '$']) {
         Operand::Path(parse_path(right)?)
     } else if right.starts_with(['"', '\'']) {
-        Operand::Literal(Value::String(literal(right)?))
+        Operand::Literal(Value::String(parse_literal(right)?))
     } else {
         Operand::Literal(
             skiff_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is not a valid comparison value"))?,
@@ -289,16 +290,16 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
 }
 
 /// Splits a comparison at its first unquoted operator.
-fn comparison(text: &str) -> Option<(&str, &'static str, &str)> {
+fn split_comparison(text: &str) -> Option<(&str, &'static str, &str)> {
     let mut quote = None;
-    for (at, character) in text.char_indices() {
+    for (offset, character) in text.char_indices() {
         match quote {
             Some(open) if open == character => quote = None,
             None if character == '"' || character == '\'' => quote = Some(character),
             None => {
-                let found = ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|op| text[at..].starts_with(op));
-                if let Some(operator) = found {
-                    return Some((&text[..at], operator, &text[at + operator.len()..]));
+                let operator = ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|op| text[offset..].starts_with(op));
+                if let Some(operator) = operator {
+                    return Some((&text[..offset], operator, &text[offset + operator.len()..]));
                 }
             }
             Some(_) => {}
@@ -312,7 +313,7 @@ fn render(nodes: &[Node], root: &Value, current: &Value, out: &mut String) {
         match node {
             Node::Text(text) => out.push_str(text),
             Node::Path(steps) => {
-                let values: Vec<String> = walk(steps, root, current).into_iter().map(word).collect();
+                let values: Vec<String> = walk(steps, root, current).into_iter().map(to_text).collect();
                 out.push_str(&values.join(" "));
             }
             Node::Range(steps, inner) => {
@@ -324,7 +325,7 @@ fn render(nodes: &[Node], root: &Value, current: &Value, out: &mut String) {
     }
 }
 
-fn word(value: &Value) -> String {
+fn to_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -335,12 +336,12 @@ fn word(value: &Value) -> String {
 fn walk<'v>(steps: &[Step], root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
     let mut current = vec![value];
     for step in steps {
-        current = current.into_iter().flat_map(|value| take(step, root, value)).collect();
+        current = current.into_iter().flat_map(|value| apply_step(step, root, value)).collect();
     }
     current
 }
 
-fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
+fn apply_step<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
     let children = || -> Vec<&'v Value> {
         match value {
             Value::Array(list) => list.iter().collect(),
@@ -350,23 +351,25 @@ fn take<'v>(step: &Step, root: &'v Value, value: &'v Value) -> Vec<&'v Value> {
     };
 
     let list = value.as_array().map_or(&[][..], Vec::as_slice);
-    let place = |index: i64| if index < 0 { index + list.len() as i64 } else { index };
+    let resolve_index = |index: i64| if index < 0 { index + list.len() as i64 } else { index };
     match step {
         Step::Root => vec![root],
         Step::Field(name) => value.get(name.as_str()).into_iter().collect(),
         Step::All => children(),
-        Step::Index(index) => usize::try_from(place(*index)).ok().and_then(|i| list.get(i)).into_iter().collect(),
+        Step::Index(index) => {
+            usize::try_from(resolve_index(*index)).ok().and_then(|i| list.get(i)).into_iter().collect()
+        }
         Step::Slice(from, to, stride) => {
-            let clamp = |bound: i64| place(bound).clamp(0, list.len() as i64) as usize;
+            let clamp = |bound: i64| resolve_index(bound).clamp(0, list.len() as i64) as usize;
             let from = clamp(from.unwrap_or(0));
             let to = to.map_or(list.len(), clamp);
             list.get(from..to).unwrap_or_default().iter().step_by(*stride as usize).collect()
         }
-        Step::Union(steps) => steps.iter().flat_map(|step| take(step, root, value)).collect(),
+        Step::Union(steps) => steps.iter().flat_map(|step| apply_step(step, root, value)).collect(),
         Step::Descend => {
             let mut descendants = vec![value];
             for child in children() {
-                descendants.extend(take(step, root, child));
+                descendants.extend(apply_step(step, root, child));
             }
             descendants
         }

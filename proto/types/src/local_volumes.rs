@@ -52,8 +52,8 @@ impl<'a> LocalVolume<'a> {
     pub fn of(volume: &'a PersistentVolume) -> Option<LocalVolume<'a>> {
         let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == DRIVER)?;
         let directory = source.volume_handle.as_str();
-        Some(LocalVolume { node: source.volume_attributes.as_ref()?.get(NODE)?, directory })
-            .filter(|_| is_directory_name(directory))
+        let node = source.volume_attributes.as_ref()?.get(NODE)?;
+        is_directory_name(directory).then_some(LocalVolume { node, directory })
     }
 }
 
@@ -75,7 +75,7 @@ pub fn was_used(volume: &PersistentVolume) -> bool {
 
 /// Whether a volume's data must be removed now: it is being deleted, is unbound and has the `Delete` policy.
 pub fn should_reclaim(volume: &PersistentVolume) -> bool {
-    let equals = |text: Option<&String>, wanted: &str| text.is_some_and(|text| text == wanted);
+    let equals = |text: Option<&String>, expected: &str| text.is_some_and(|text| text == expected);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_ref());
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_ref());
     volume.metadata.deletion_timestamp.is_some()

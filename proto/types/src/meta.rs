@@ -21,9 +21,9 @@ pub fn at<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Value> {
 /// Whether two objects are equal except for these members.
 pub fn equal_except(left: &Value, right: &Value, except: &[&str]) -> bool {
     let (Value::Object(left), Value::Object(right)) = (left, right) else { return left == right };
-    let counts = |key: &&String| !except.contains(&key.as_str());
-    left.keys().filter(counts).count() == right.keys().filter(counts).count()
-        && left.iter().all(|(key, value)| !counts(&key) || right.get(key) == Some(value))
+    let is_compared = |key: &&String| !except.contains(&key.as_str());
+    left.keys().filter(is_compared).count() == right.keys().filter(is_compared).count()
+        && left.iter().all(|(key, value)| !is_compared(&key) || right.get(key) == Some(value))
 }
 
 /// The integer at `object.a.b`.
@@ -165,9 +165,9 @@ fn set_in(object: &mut Value, field: &str, key: &str, value: &str) {
 }
 
 /// `2026-01-02T03:04:05Z`, the form of `metav1.Time`.
-pub fn format_time(at: Timestamp) -> String {
+pub fn format_time(time: Timestamp) -> String {
     const WHOLE_SECONDS: DateTimePrinter = DateTimePrinter::new().precision(Some(0));
-    WHOLE_SECONDS.timestamp_to_string(&at)
+    WHOLE_SECONDS.timestamp_to_string(&time)
 }
 
 /// Parses an RFC 3339 time up to the year 9999. The last hours of that year are not representable and are clamped, so
@@ -177,8 +177,8 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
     if text.starts_with(['+', '-']) {
         return None;
     }
-    if let Ok(at) = text.parse() {
-        return Some(at);
+    if let Ok(time) = text.parse() {
+        return Some(time);
     }
     // Validate the same time two years earlier.
     let earlier = format!("9997{}", text.strip_prefix("9999")?);
@@ -186,14 +186,14 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
 }
 
 /// Adds a signed number of seconds, saturating at the representable range.
-pub fn seconds_after(at: Timestamp, seconds: i64) -> Timestamp {
-    let end = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
-    at.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(end)
+pub fn seconds_after(time: Timestamp, seconds: i64) -> Timestamp {
+    let limit = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
+    time.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(limit)
 }
 
 /// `2026-01-02T03:04:05.000006Z`, the form of `metav1.MicroTime`.
-pub fn format_micro_time(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+pub fn format_micro_time(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
 #[cfg(test)]

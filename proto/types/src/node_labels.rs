@@ -22,16 +22,16 @@ const OWN_LABELS: &[&str] = &[
     "failure-domain.beta.kubernetes.io/region",
 ];
 
-fn is_below(namespace: &str, parent: &str) -> bool {
+fn is_in_domain(namespace: &str, parent: &str) -> bool {
     namespace.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// Whether a node must not set this label on itself, because it could attract workloads that the node should not run.
 pub fn is_restricted(label: &str) -> bool {
     let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
-    let kubernetes = is_below(namespace, "kubernetes.io") || is_below(namespace, "k8s.io");
+    let is_kubernetes_label = is_in_domain(namespace, "kubernetes.io") || is_in_domain(namespace, "k8s.io");
     let is_kubelet_label = OWN_LABELS.contains(&label)
-        || is_below(namespace, "kubelet.kubernetes.io")
-        || is_below(namespace, "node.kubernetes.io");
-    is_below(namespace, RESTRICTED) || kubernetes && !is_kubelet_label
+        || is_in_domain(namespace, "kubelet.kubernetes.io")
+        || is_in_domain(namespace, "node.kubernetes.io");
+    is_in_domain(namespace, RESTRICTED) || is_kubernetes_label && !is_kubelet_label
 }

@@ -62,7 +62,7 @@ impl Quantity {
             return Err(QuantityError::Format);
         }
 
-        let (negative, digits) = match text.as_bytes()[0] {
+        let (is_negative, digits) = match text.as_bytes()[0] {
             b'-' => (true, &text[1..]),
             b'+' => (false, &text[1..]),
             _ => (false, text),
@@ -84,7 +84,7 @@ impl Quantity {
         // representation.
         let limit = if format == Format::Binary { MAX_BINARY } else { MAX };
         let nanos = to_nanos(integer, fraction, scale).min(limit);
-        Ok(Quantity { nanos: if negative { -nanos } else { nanos }, format })
+        Ok(Quantity { nanos: if is_negative { -nanos } else { nanos }, format })
     }
 
     /// Parses a JSON number or string. As upstream, surrounding whitespace is ignored.
@@ -147,8 +147,8 @@ fn clamp(number: i128) -> i64 {
 
 fn div_up(dividend: i128, divisor: i128) -> i128 {
     let quotient = dividend / divisor;
-    let rest = dividend % divisor;
-    if rest == 0 { quotient } else { quotient + dividend.signum() }
+    let remainder = dividend % divisor;
+    if remainder == 0 { quotient } else { quotient + dividend.signum() }
 }
 
 fn is_suffix_shaped(suffix: &str) -> bool {
@@ -176,7 +176,7 @@ impl Scale {
     }
 }
 
-/// `whole.fraction` times the scale, in nanos. Rounds up and saturates.
+/// `integer.fraction` times the scale, in nanos. Rounds up and saturates.
 fn to_nanos(integer: &str, fraction: &str, scale: Scale) -> i128 {
     // Further digits cannot affect the result.
     const DIGITS_MAX: usize = 36;
@@ -187,7 +187,8 @@ fn to_nanos(integer: &str, fraction: &str, scale: Scale) -> i128 {
         Scale::Decimal(exp) => (1, exp.clamp(-1000, 1000)),
     };
 
-    let significant = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(integer.len().min(DIGITS_MAX)))];
+    let fraction_digits_max = DIGITS_MAX.saturating_sub(integer.len().min(DIGITS_MAX));
+    let significant = &fraction[..fraction.len().min(fraction_digits_max)];
     let has_lost_digits = fraction[significant.len()..].bytes().any(|byte| byte != b'0');
     let mantissa = integer
         .bytes()
@@ -221,6 +222,7 @@ impl fmt::Display for Quantity {
         if self.nanos == 0 {
             return f.write_str("0");
         }
+
         let is_whole_kibis = self.nanos % (1024 * NANO) == 0;
         let format = match self.format {
             // Values below 1Ki or with a fraction use the decimal family.

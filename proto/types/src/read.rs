@@ -83,8 +83,11 @@ fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
 
 /// Deserializes a value leniently, falling back to the type's empty value.
 fn value<'v, T: Deserialize<'v>>(value: &'v Value) -> Result<T, Error> {
-    let forms = [Lenient { value, clamps: false }, Lenient { value, clamps: true }];
-    forms.into_iter().find_map(|form| T::deserialize(form).ok()).map_or_else(|| T::deserialize(Nothing), Ok)
+    let attempts = [Lenient { value, should_clamp: false }, Lenient { value, should_clamp: true }];
+    attempts
+        .into_iter()
+        .find_map(|attempt| T::deserialize(attempt).ok())
+        .map_or_else(|| T::deserialize(EmptyDeserializer), Ok)
 }
 
 /// A deserializer that skips or clamps invalid parts.
@@ -92,17 +95,17 @@ fn value<'v, T: Deserialize<'v>>(value: &'v Value) -> Result<T, Error> {
 struct Lenient<'v> {
     value: &'v Value,
     /// Set on the second attempt, in which untyped numbers are clamped to 32 bits and times to the representable range.
-    clamps: bool,
+    should_clamp: bool,
 }
 
 impl Lenient<'_> {
     /// The nearest integer within the bounds.
-    fn number(self, least: i128, most: i128) -> Result<i128, Error> {
+    fn number(self, min: i128, max: i128) -> Result<i128, Error> {
         let Value::Number(number) = self.value else { return Err(Error::custom("not a number")) };
         let integer = number.as_i64().map(i128::from).or(number.as_u64().map(i128::from));
         // A cast from a float saturates.
         let integer = integer.or(number.as_f64().map(|number| number as i128));
-        Ok(integer.unwrap_or_default().clamp(least, most))
+        Ok(integer.unwrap_or_default().clamp(min, max))
     }
 }
 
@@ -123,10 +126,10 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.value {
             Value::Null => visitor.visit_unit(),
-            Value::Bool(yes) => visitor.visit_bool(*yes),
-            Value::Number(_) if self.clamps => self.deserialize_i32(visitor),
+            Value::Bool(boolean) => visitor.visit_bool(*boolean),
+            Value::Number(_) if self.should_clamp => self.deserialize_i32(visitor),
             Value::Number(number) => number.deserialize_any(visitor),
-            Value::String(text) => match parse_time(text).filter(|_| self.clamps) {
+            Value::String(text) => match parse_time(text).filter(|_| self.should_clamp) {
                 Some(time) => visitor.visit_string(time.to_string()),
                 None => visitor.visit_borrowed_str(text),
             },
@@ -175,7 +178,7 @@ impl<'de> MapAccess<'de> for Fields<'de> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        seed.deserialize(Lenient { value: self.value, clamps: false })
+        seed.deserialize(Lenient { value: self.value, should_clamp: false })
     }
 
     fn next_value<V: Deserialize<'de>>(&mut self) -> Result<V, Error> {
@@ -195,16 +198,16 @@ impl<'de> SeqAccess<'de> for Elements<'de> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
-        self.0.next().map(|value| seed.deserialize(Lenient { value, clamps: false })).transpose()
+        self.0.next().map(|value| seed.deserialize(Lenient { value, should_clamp: false })).transpose()
     }
 
     fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {
-        Ok(self.0.find_map(|element| T::deserialize(Lenient { value: element, clamps: false }).ok()))
+        Ok(self.0.find_map(|element| T::deserialize(Lenient { value: element, should_clamp: false }).ok()))
     }
 }
 
 /// A deserializer for absent values: false, zero or empty.
-struct Nothing;
+struct EmptyDeserializer;
 
 /// Defines methods that yield an empty value.
 macro_rules! nothing {
@@ -215,7 +218,7 @@ macro_rules! nothing {
     };
 }
 
-impl<'de> Deserializer<'de> for Nothing {
+impl<'de> Deserializer<'de> for EmptyDeserializer {
     type Error = Error;
 
     nothing! {

@@ -31,9 +31,9 @@ pub fn parse_all(texts: &[String]) -> Result<Vec<Taint>, String> {
 
 /// Validates the key and value of a taint or a label.
 pub fn validate_pair(key: &str, value: &str) -> Result<(), String> {
-    let key = names::qualified_name(key).into_iter().map(|problem| format!("invalid key: {problem}"));
-    let value = names::label_value(value).into_iter().map(|problem| format!("invalid value: {problem}"));
-    key.chain(value).next().map_or(Ok(()), Err)
+    let key_errors = names::qualified_name(key).into_iter().map(|problem| format!("invalid key: {problem}"));
+    let value_errors = names::label_value(value).into_iter().map(|problem| format!("invalid value: {problem}"));
+    key_errors.chain(value_errors).next().map_or(Ok(()), Err)
 }
 
 /// The inverse of [`parse`].
@@ -47,17 +47,18 @@ pub fn format(taint: &Taint) -> String {
 /// Whether a toleration matches a taint (Kubernetes API reference, `Toleration`). An empty effect matches all effects,
 /// and an empty key with `Exists` all keys.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let set = |field: &'_ Option<String>| field.clone().filter(|text| !text.is_empty());
-    if set(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
+    let non_empty = |field: &'_ Option<String>| field.clone().filter(|text| !text.is_empty());
+    if non_empty(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
         return false;
     }
 
-    let exists = toleration.operator.as_deref() == Some("Exists");
-    match set(&toleration.key) {
-        None => exists,
+    let matches_any_value = toleration.operator.as_deref() == Some("Exists");
+    match non_empty(&toleration.key) {
+        None => matches_any_value,
         Some(key) if key != taint.key => false,
         Some(_) => {
-            exists || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default()
+            matches_any_value
+                || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default()
         }
     }
 }

@@ -6,72 +6,72 @@ use std::fmt::Write;
 /// Appends `value` as a YAML document.
 pub fn write(value: &Value, out: &mut String) {
     match value {
-        Value::Object(map) if !map.is_empty() => block(value, 0, out),
-        Value::Array(list) if !list.is_empty() => block(value, 0, out),
+        Value::Object(map) if !map.is_empty() => write_block(value, 0, out),
+        Value::Array(list) if !list.is_empty() => write_block(value, 0, out),
         other => {
-            scalar(other, 0, out);
+            write_scalar(other, 0, out);
             out.push('\n');
         }
     }
 }
 
 fn is_block(value: &Value) -> bool {
-    matches!(value, Value::Object(m) if !m.is_empty()) || matches!(value, Value::Array(l) if !l.is_empty())
+    matches!(value, Value::Object(map) if !map.is_empty()) || matches!(value, Value::Array(list) if !list.is_empty())
 }
 
-fn block(value: &Value, indent: usize, out: &mut String) {
-    let pad = " ".repeat(indent);
+fn write_block(value: &Value, indent: usize, out: &mut String) {
+    let padding = " ".repeat(indent);
     match value {
         Value::Object(map) => {
             let mut pairs: Vec<_> = map.iter().collect();
             pairs.sort_by_key(|(key, _)| key.as_str());
-            for (index, (key, inner)) in pairs.into_iter().enumerate() {
+            for (index, (key, child)) in pairs.into_iter().enumerate() {
                 if index > 0 {
-                    out.push_str(&pad);
+                    out.push_str(&padding);
                 }
 
-                scalar(&Value::String(key.clone()), indent, out);
+                write_scalar(&Value::String(key.clone()), indent, out);
                 out.push(':');
-                match inner {
+                match child {
                     Value::Object(members) if !members.is_empty() => {
-                        let _ = write!(out, "\n{pad}  ");
-                        block(inner, indent + 2, out);
+                        let _ = write!(out, "\n{padding}  ");
+                        write_block(child, indent + 2, out);
                     }
                     Value::Array(items) if !items.is_empty() => {
-                        let _ = write!(out, "\n{pad}");
-                        block(inner, indent, out);
+                        let _ = write!(out, "\n{padding}");
+                        write_block(child, indent, out);
                     }
-                    inner => {
+                    child => {
                         out.push(' ');
-                        scalar(inner, indent + 2, out);
+                        write_scalar(child, indent + 2, out);
                         out.push('\n');
                     }
                 }
             }
         }
         Value::Array(list) => {
-            for (index, inner) in list.iter().enumerate() {
+            for (index, child) in list.iter().enumerate() {
                 if index > 0 {
-                    out.push_str(&pad);
+                    out.push_str(&padding);
                 }
                 out.push_str("- ");
-                if is_block(inner) {
-                    block(inner, indent + 2, out);
+                if is_block(child) {
+                    write_block(child, indent + 2, out);
                 } else {
-                    scalar(inner, indent + 2, out);
+                    write_scalar(child, indent + 2, out);
                     out.push('\n');
                 }
             }
         }
-        other => scalar(other, indent, out),
+        other => write_scalar(other, indent, out),
     }
 }
 
-fn scalar(value: &Value, indent: usize, out: &mut String) {
+fn write_scalar(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(_) => out.push_str("{}"),
         Value::Array(_) => out.push_str("[]"),
-        Value::String(text) if text.contains('\n') && is_printable(text) => literal(text, indent, out),
+        Value::String(text) if text.contains('\n') && is_printable(text) => write_block_scalar(text, indent, out),
         Value::String(text) if needs_quotes(text) => {
             let _ = write!(out, "{}", Value::String(text.clone()));
         }
@@ -88,7 +88,7 @@ fn is_printable(text: &str) -> bool {
 }
 
 /// Writes a multi-line string as a block scalar.
-fn literal(text: &str, indent: usize, out: &mut String) {
+fn write_block_scalar(text: &str, indent: usize, out: &mut String) {
     let chomp = if text.ends_with("\n\n") {
         "+"
     } else if text.ends_with('\n') {
@@ -98,11 +98,11 @@ fn literal(text: &str, indent: usize, out: &mut String) {
     };
     let _ = write!(out, "|{chomp}");
 
-    let pad = " ".repeat(indent.max(2));
+    let padding = " ".repeat(indent.max(2));
     for line in text.strip_suffix('\n').unwrap_or(text).split('\n') {
         out.push('\n');
         if !line.is_empty() {
-            out.push_str(&pad);
+            out.push_str(&padding);
             out.push_str(line);
         }
     }

@@ -33,22 +33,24 @@ fn too_many_bytes(max: usize) -> String {
     format!("must be no more than {max} bytes")
 }
 
-fn lower_alnum(byte: u8) -> bool {
+fn is_lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-fn ends_ok(text: &str, edge: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
+fn matches_charset(text: &str, is_allowed_anywhere: fn(u8) -> bool, is_allowed_inside: fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {
         (Some(first), Some(last)) => {
-            edge(*first) && edge(*last) && bytes.iter().all(|byte| edge(*byte) || inner(*byte))
+            is_allowed_anywhere(*first)
+                && is_allowed_anywhere(*last)
+                && bytes.iter().all(|byte| is_allowed_anywhere(*byte) || is_allowed_inside(*byte))
         }
         _ => false,
     }
 }
 
 fn is_label(text: &str) -> bool {
-    ends_ok(text, lower_alnum, |byte| byte == b'-')
+    matches_charset(text, is_lower_alphanumeric, |byte| byte == b'-')
 }
 
 /// An RFC 1123 label: at most 63 of `a-z0-9-`.
@@ -90,7 +92,7 @@ pub fn dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
     let is_valid = !value.is_empty()
         && value.split('.').all(|label| {
             is_label(label.strip_prefix('_').unwrap_or(label))
-                || ends_ok(label, lower_alnum, |byte| byte == b'-' || byte == b'_')
+                || matches_charset(label, is_lower_alphanumeric, |byte| byte == b'-' || byte == b'_')
         });
     if !is_valid {
         errors.push(DNS1123_SUBDOMAIN_UNDERSCORE.into());
@@ -123,7 +125,7 @@ pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
 }
 
 fn is_qualified_part(value: &str) -> bool {
-    ends_ok(value, |byte| byte.is_ascii_alphanumeric(), |byte| matches!(byte, b'-' | b'_' | b'.'))
+    matches_charset(value, |byte| byte.is_ascii_alphanumeric(), |byte| matches!(byte, b'-' | b'_' | b'.'))
 }
 
 /// `[prefix/]name`, the form of label and annotation keys.
@@ -209,7 +211,7 @@ pub fn port_name(value: &str) -> Vec<String> {
     if value.len() > 15 {
         errors.push("must be no more than 15 characters".to_string());
     }
-    if !value.bytes().all(|byte| lower_alnum(byte) || byte == b'-') {
+    if !value.bytes().all(|byte| is_lower_alphanumeric(byte) || byte == b'-') {
         errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
     }
     if !value.bytes().any(|byte| byte.is_ascii_lowercase()) {
