@@ -25,16 +25,17 @@ pub fn is_archive(file: &mut File) -> io::Result<bool> {
 ///
 /// # Errors
 /// Fails if the archive is corrupt or exceeds the limits.
-pub fn unpack(file: &File, into: &Path) -> io::Result<()> {
-    extract(decompressed(file)?, into)
+pub fn unpack(file: &File, destination: &Path) -> io::Result<()> {
+    extract(decompressed(file)?, destination)
 }
 
 fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
-    let mut head = Vec::new();
-    file.take(6).read_to_end(&mut head)?;
+    let mut magic = Vec::new();
+    file.take(6).read_to_end(&mut magic)?;
     file.rewind()?;
+
     let buffered = BufReader::with_capacity(1 << 16, file);
-    match head.as_slice() {
+    match magic.as_slice() {
         b"\xfd7zXZ\0" => Ok(Box::new(lzma_rust2::XzReader::new_mem_limit(buffered, true, XZ_KIB_MAX))),
         [b'B', b'Z', b'h', ..] => Ok(Box::new(bzip2::read::MultiBzDecoder::new(buffered))),
         _ => decompress(buffered),
@@ -52,7 +53,7 @@ fn is_header(block: &[u8]) -> bool {
     let text: String = field.iter().map(|byte| *byte as char).filter(char::is_ascii_digit).collect();
     let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
     let field_sum: u32 = field.iter().map(|byte| u32::from(*byte)).sum();
-    u32::from_str_radix(&text, 8).is_ok_and(|written| written == sum - field_sum + 8 * 32)
+    u32::from_str_radix(&text, 8).is_ok_and(|checksum| checksum == sum - field_sum + 8 * 32)
 }
 
 #[cfg(test)]

@@ -79,13 +79,13 @@ impl Arguments {
         &self,
         name: &str,
         default: Option<&str>,
-        known: &dyn Fn(&str) -> Option<String>,
+        lookup: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<Option<String>, String> {
         if let Some(value) = self.overrides.get(name) {
             return Ok(Some(value.clone()));
         }
         match default {
-            Some(default) => Expander::new(self.escape, known).word(default).map(Some),
+            Some(default) => Expander::new(self.escape, lookup).word(default).map(Some),
             None => Ok(self.global.get(name).cloned()),
         }
     }
@@ -95,26 +95,30 @@ impl Arguments {
         Expander::new(self.escape, &|name| self.global.get(name).cloned()).word(text)
     }
 
-    /// The proxy arguments that were passed. Each also sets its twin in the other case.
+    /// The proxy arguments that were passed. Each is set in both upper and lower case.
     pub fn proxies(&self) -> impl Iterator<Item = (&str, &str)> {
         PROXIES.iter().filter_map(|name| {
-            let twin = || self.overrides.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
-            Some((*name, self.overrides.get(*name).or_else(twin)?.as_str()))
+            let other_case =
+                || self.overrides.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+            Some((*name, self.overrides.get(*name).or_else(other_case)?.as_str()))
         })
     }
 
     /// Arguments that were passed but never declared.
     pub fn unused<'a>(&'a self, instructions: &[Instruction]) -> Vec<&'a str> {
-        let declares = |name: &str| {
+        let is_declared = |name: &str| {
             instructions.iter().any(|instruction| match &instruction.kind {
                 Kind::Arg(list) => list.iter().any(|(declared, _)| declared == name),
                 _ => false,
             })
         };
-        let known = |name: &&str| {
-            PROXIES.contains(name) || *name == "SOURCE_DATE_EPOCH" || self.global.contains_key(*name) || declares(name)
+        let is_known = |name: &&str| {
+            PROXIES.contains(name)
+                || *name == "SOURCE_DATE_EPOCH"
+                || self.global.contains_key(*name)
+                || is_declared(name)
         };
-        self.overrides.keys().map(String::as_str).filter(|name| !known(name)).collect()
+        self.overrides.keys().map(String::as_str).filter(|name| !is_known(name)).collect()
     }
 }
 
@@ -130,7 +134,7 @@ pub fn platform() -> String {
 pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, String> {
     let native = skiff_runtime::image::architecture();
     let lower = platform.to_ascii_lowercase();
-    let wanted = match lower.strip_prefix("linux/").unwrap_or(&lower) {
+    let requested = match lower.strip_prefix("linux/").unwrap_or(&lower) {
         "local" | "linux" => native,
         "arm64/v8" | "aarch64" => "arm64",
         "amd64/v1" | "x86_64" | "x86-64" => "amd64",
@@ -138,8 +142,8 @@ pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, Stri
         other => other,
     };
 
-    let found = ARCHITECTURES.into_iter().chain([native]).find(|known| *known == wanted);
-    found.ok_or_else(|| {
+    let supported = ARCHITECTURES.into_iter().chain([native]).find(|architecture| *architecture == requested);
+    supported.ok_or_else(|| {
         format!("the platform must be one of linux/{}; {platform} is not supported", ARCHITECTURES.join(", linux/"))
     })
 }

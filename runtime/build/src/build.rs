@@ -87,10 +87,10 @@ impl ImageSource for () {
 pub async fn build(
     builder: &Builder,
     options: &BuildOptions,
-    elsewhere: &impl ImageSource,
+    image_source: &impl ImageSource,
     progress: &dyn Progress,
 ) -> Result<ImageRecord> {
-    let names = options.names.iter().map(|name| tag(name)).collect::<Result<Vec<_>>>()?;
+    let names = options.names.iter().map(|name| parse_tag(name)).collect::<Result<Vec<_>>>()?;
     let target = architecture_of(options.platform.as_deref().unwrap_or("local")).map_err(Error::new)?;
 
     let scratch = builder.images().scratch()?;
@@ -109,25 +109,25 @@ pub async fn build(
         plan.find(name, plan.stages.len())
             .ok_or_else(|| Error::new(format!("--no-cache-filter: there is no stage {name:?}")))
     };
-    let uncached = options.no_cache_stages.iter().map(find).collect::<Result<_>>()?;
+    let uncached_stages = options.no_cache_stages.iter().map(find).collect::<Result<_>>()?;
 
     // Block garbage collection until the image references the new layers.
     let _writing = builder.images().writing();
     let mut build = Build {
         builder,
         options,
-        elsewhere,
+        image_source,
         progress,
         context,
         arguments,
         plan,
         target,
-        uncached,
-        done: BTreeMap::new(),
+        uncached_stages,
+        built_stages: BTreeMap::new(),
         new_entries: Mutex::default(),
     };
 
-    let result = build.stages().await;
+    let result = build.build_stages().await;
     // Persist completed steps even after a failure.
     let synced = builder.sync_cache(&mut build.new_entries());
     let state = result?;
@@ -137,7 +137,7 @@ pub async fn build(
     build.finish(state, &names)
 }
 
-fn tag(text: &str) -> Result<ImageName> {
+fn parse_tag(text: &str) -> Result<ImageName> {
     let name = ImageName::parse(text)?;
     match name.digest {
         None => Ok(name),
@@ -147,10 +147,16 @@ fn tag(text: &str) -> Result<ImageName> {
     }
 }
 
+/// The outcome of a step that changes the filesystem.
+struct StepResult {
+    entry: CacheEntry,
+    is_cached: bool,
+}
+
 struct Build<'a, O> {
     builder: &'a Builder,
     options: &'a BuildOptions,
-    elsewhere: &'a O,
+    image_source: &'a O,
     progress: &'a dyn Progress,
     context: BuildContext,
     arguments: Arguments,
@@ -158,40 +164,40 @@ struct Build<'a, O> {
     /// The architecture of stages that specify none.
     target: &'static str,
     /// Stages that ignore the cache.
-    uncached: Vec<usize>,
+    uncached_stages: Vec<usize>,
     /// Stages that are complete.
-    done: BTreeMap<usize, StageState>,
+    built_stages: BTreeMap<usize, StageState>,
     /// Cache entries that have not been synced to disk yet.
     new_entries: Mutex<Vec<(String, CacheEntry)>>,
 }
 
 impl<O: ImageSource> Build<'_, O> {
-    async fn stages(&mut self) -> Result<StageState> {
+    async fn build_stages(&mut self) -> Result<StageState> {
         let mut last = StageState::default();
         for number in self.plan.needed.clone() {
-            last = self.stage(number).await?;
-            self.done.insert(number, last.clone());
+            last = self.build_stage(number).await?;
+            self.built_stages.insert(number, last.clone());
         }
         Ok(last)
     }
 
-    async fn stage(&self, number: usize) -> Result<StageState> {
+    async fn build_stage(&self, number: usize) -> Result<StageState> {
         let stage = self.plan.stages[number].clone();
-        let place = stage.from.place.clone();
+        let location = stage.from.place.clone();
         let mut state = match &stage.base {
             Base::Scratch => {
                 let mut configuration = Configuration::scratch();
                 configuration.architecture = self.architecture(number).into();
                 StageState::new(configuration, Vec::new())
             }
-            Base::Stage(below) => self.done.get(below).map(StageState::below).unwrap_or_default(),
-            Base::Image(name) => self.image(number, name).await.map_err(|error| error.at(&place))?,
+            Base::Stage(base) => self.built_stages.get(base).map(StageState::below).unwrap_or_default(),
+            Base::Image(name) => self.resolve_image(number, name).await.map_err(|error| error.at(&location))?,
         };
 
         let triggers = std::mem::take(&mut state.configuration.config.on_build);
         let mut instructions = Vec::new();
         for text in &triggers {
-            instructions.extend(Dockerfile::read_trigger(text, &place)?);
+            instructions.extend(Dockerfile::read_trigger(text, &location)?);
         }
         instructions.extend(stage.instructions.iter().cloned());
 
@@ -207,14 +213,15 @@ impl<O: ImageSource> Build<'_, O> {
                 self.report_step(name.as_deref(), count, total, &instruction.text);
             }
 
-            let begun = Instant::now();
-            let entry = self.work(number, &state, work).await.map_err(|error| error.at(&instruction.place))?;
-            match &entry {
-                Some((_, true)) => self.progress.report(BuildEvent::Cached),
-                Some((_, false)) => self.progress.report(BuildEvent::Done { ms: begun.elapsed().as_millis() }),
+            let started_at = Instant::now();
+            let result = self.apply_work(number, &state, work).await.map_err(|error| error.at(&instruction.place))?;
+            match &result {
+                Some(result) if result.is_cached => self.progress.report(BuildEvent::Cached),
+                Some(_) => self.progress.report(BuildEvent::Done { ms: started_at.elapsed().as_millis() }),
                 None => {}
             }
-            let entry = entry.map(|(entry, _)| entry);
+
+            let entry = result.map(|result| result.entry);
             let created = entry.as_ref().map(|entry| entry.created.clone());
             state.record(&instruction.text, entry.and_then(|entry| entry.layer), created.as_deref());
 
@@ -230,8 +237,8 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     fn architecture(&self, mut stage: usize) -> &'static str {
-        while let Base::Stage(below) = self.plan.stages[stage].base {
-            stage = below;
+        while let Base::Stage(base) = self.plan.stages[stage].base {
+            stage = base;
         }
         self.plan.stages[stage].architecture.unwrap_or(self.target)
     }
@@ -245,8 +252,8 @@ impl<O: ImageSource> Build<'_, O> {
         self.progress.report(BuildEvent::Step { stage, number, of: total, text });
     }
 
-    /// Applies an instruction's filesystem changes. Returns the entry and whether it was a cache hit.
-    async fn work(&self, stage: usize, state: &StageState, work: Work) -> Result<Option<(CacheEntry, bool)>> {
+    /// Applies an instruction's filesystem changes, if it has any.
+    async fn apply_work(&self, stage: usize, state: &StageState, work: Work) -> Result<Option<StepResult>> {
         match work {
             Work::Nothing => Ok(None),
             Work::Directory { path, owner } => self.directory(stage, state, &path, &owner).map(Some),
@@ -264,34 +271,34 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     /// Looks up a key in the cache.
-    fn known(&self, stage: usize, key: &str) -> Option<(CacheEntry, bool)> {
-        let is_uncached = self.options.no_cache || self.uncached.contains(&stage);
-        let known = if is_uncached { None } else { self.builder.cache.get(key, self.builder.images()) }?;
-        if known.boot.is_some() {
+    fn find_cached(&self, stage: usize, key: &str) -> Option<StepResult> {
+        let is_uncached = self.options.no_cache || self.uncached_stages.contains(&stage);
+        let entry = if is_uncached { None } else { self.builder.cache.get(key, self.builder.images()) }?;
+        if entry.boot.is_some() {
             // Another build created the entry and has not synced it.
-            self.new_entries().push((key.to_owned(), known.clone()));
+            self.new_entries().push((key.to_owned(), entry.clone()));
         }
-        Some((known, true))
+        Some(StepResult { entry, is_cached: true })
     }
 
     /// Caches a new result. It is valid for this boot immediately, and for later boots once synced.
-    fn cache_result(&self, key: String, layer: Option<LayerRecord>) -> Result<(CacheEntry, bool)> {
+    fn cache_result(&self, key: String, layer: Option<LayerRecord>) -> Result<StepResult> {
         let now = jiff::Timestamp::now().as_second();
         let created =
             jiff::Timestamp::from_second(self.options.source_date_epoch.unwrap_or(now)).unwrap_or_default().to_string();
         let entry = CacheEntry { layer, created, boot: Some(skiff_runtime::boot_id()) };
         self.builder.cache.put(&key, &entry)?;
         self.new_entries().push((key, entry.clone()));
-        Ok((entry, false))
+        Ok(StepResult { entry, is_cached: false })
     }
 
-    fn directory(&self, stage: usize, state: &StageState, path: &str, owner: &str) -> Result<(CacheEntry, bool)> {
+    fn directory(&self, stage: usize, state: &StageState, path: &str, owner: &str) -> Result<StepResult> {
         let mut key = CacheKey::new("directory", &state.layers, self.options.source_date_epoch);
         key.add(path.as_bytes());
         key.add(owner.as_bytes());
         let key = key.finish();
-        if let Some(known) = self.known(stage, &key) {
-            return Ok(known);
+        if let Some(cached) = self.find_cached(stage, &key) {
+            return Ok(cached);
         }
 
         let store = self.builder.images();
@@ -309,7 +316,7 @@ impl<O: ImageSource> Build<'_, O> {
         self.cache_result(key, layer)
     }
 
-    async fn copy(&self, stage: usize, state: &StageState, copy: &Copy) -> Result<(CacheEntry, bool)> {
+    async fn copy(&self, stage: usize, state: &StageState, copy: &Copy) -> Result<StepResult> {
         let layers = match &copy.from {
             Some(name) => Some(self.layers_of(stage, name).await?),
             None => None,
@@ -322,8 +329,8 @@ impl<O: ImageSource> Build<'_, O> {
         }
 
         // A linked copy is independent of the base layers, except for resolving owner names.
-        let below = if copy.link && copy.chown.is_none() { &[][..] } else { &state.layers };
-        let mut key = CacheKey::new("copy", below, self.options.source_date_epoch);
+        let base_layers = if copy.link && copy.chown.is_none() { &[][..] } else { &state.layers };
+        let mut key = CacheKey::new("copy", base_layers, self.options.source_date_epoch);
         key.copy(copy);
         key.sources(&selection.chosen);
         key.sources(&selection.created);
@@ -334,8 +341,8 @@ impl<O: ImageSource> Build<'_, O> {
             }
         }
         let key = key.finish();
-        if let Some(known) = self.known(stage, &key) {
-            return Ok(known);
+        if let Some(cached) = self.find_cached(stage, &key) {
+            return Ok(cached);
         }
 
         let source_date_epoch = self.options.source_date_epoch;
@@ -343,13 +350,13 @@ impl<O: ImageSource> Build<'_, O> {
         self.cache_result(key, layer)
     }
 
-    async fn run(&self, stage: usize, state: &StageState, step: &RunStep) -> Result<(CacheEntry, bool)> {
+    async fn run(&self, stage: usize, state: &StageState, step: &RunStep) -> Result<StepResult> {
         let native = platform();
-        let wanted = format!("linux/{}", self.architecture(stage));
-        if native != wanted {
+        let target_platform = format!("linux/{}", self.architecture(stage));
+        if native != target_platform {
             let advice = "run it in a stage FROM --platform=$BUILDPLATFORM, and COPY --from that";
             return Err(Error::new(format!(
-                "this machine is {native}, and cannot run programs for {wanted}: {advice}"
+                "this machine is {native}, and cannot run programs for {target_platform}: {advice}"
             )));
         }
 
@@ -358,6 +365,7 @@ impl<O: ImageSource> Build<'_, O> {
         for line in self.options.extra_hosts.lines() {
             key.add(line.as_bytes());
         }
+
         let mut mounts = Vec::new();
         for text in &step.mounts {
             let mount = mounts::read(text, &step.cwd).map_err(Error::new)?;
@@ -368,9 +376,9 @@ impl<O: ImageSource> Build<'_, O> {
                     Some(Origin::Layers(layers))
                 }
                 Mount::Bind { source, .. } => {
-                    let chosen = block_in_place(|| self.context.tree().find(source, &Filter::default()))?;
-                    key.sources(&chosen);
-                    Some(Origin::Context(chosen))
+                    let sources = block_in_place(|| self.context.tree().find(source, &Filter::default()))?;
+                    key.sources(&sources);
+                    Some(Origin::Context(sources))
                 }
                 _ => None,
             };
@@ -378,8 +386,8 @@ impl<O: ImageSource> Build<'_, O> {
         }
 
         let key = key.finish();
-        if let Some(known) = self.known(stage, &key) {
-            return Ok(known);
+        if let Some(cached) = self.find_cached(stage, &key) {
+            return Ok(cached);
         }
 
         let store = self.builder.images();
@@ -403,22 +411,24 @@ impl<O: ImageSource> Build<'_, O> {
 
     /// Returns the layers of an earlier stage or of an image.
     async fn layers_of(&self, stage: usize, name: &str) -> Result<Vec<LayerRecord>> {
-        let Some(number) = self.plan.find(name, stage) else { return Ok(self.image(stage, name).await?.layers) };
+        let Some(number) = self.plan.find(name, stage) else {
+            return Ok(self.resolve_image(stage, name).await?.layers);
+        };
         // Only a base image's ONBUILD trigger can reference a stage that is not in the plan.
-        let message =
+        let not_built =
             || Error::new(format!("the stage {name} is not built, because nothing in this Dockerfile needs it"));
-        self.done.get(&number).map(|state| state.layers.clone()).ok_or_else(message)
+        self.built_stages.get(&number).map(|state| state.layers.clone()).ok_or_else(not_built)
     }
 
     /// Resolves an image from the local store, the additional source, or its registry.
-    async fn image(&self, stage: usize, name: &str) -> Result<StageState> {
+    async fn resolve_image(&self, stage: usize, name: &str) -> Result<StageState> {
         let store = &self.builder.images().for_architecture(self.architecture(stage));
-        let mut found = if self.options.pull { None } else { store.resolve(name) };
-        if found.is_none() && self.elsewhere.fetch(store, name).await {
-            found = store.resolve(name);
+        let mut stored = if self.options.pull { None } else { store.resolve(name) };
+        if stored.is_none() && self.image_source.fetch(store, name).await {
+            stored = store.resolve(name);
         }
 
-        let record = match found {
+        let record = match stored {
             Some(record) => record,
             None => {
                 let parsed = ImageName::parse(name)?;

@@ -35,11 +35,11 @@ impl Builder {
         private::dir(dir).map_err(Error::io("make", dir))?;
         let dir = dir.canonicalize().map_err(Error::io("open", dir))?;
 
-        let places = dir.join("run");
-        private::dir(&places).map_err(Error::io("make", &places))?;
-        let clear = |left: &Path| Runtime::sweep(left).map_err(std::io::Error::other);
+        let run_dir = dir.join("run");
+        private::dir(&run_dir).map_err(Error::io("make", &run_dir))?;
+        let sweep = |stale_dir: &Path| Runtime::sweep(stale_dir).map_err(std::io::Error::other);
         let process_dir =
-            ProcessDir::create_in(&places, clear).map_err(Error::io("create a working directory in", &places))?;
+            ProcessDir::create_in(&run_dir, sweep).map_err(Error::io("create a working directory in", &run_dir))?;
 
         let name = process_dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let runtime = Runtime::open(RuntimeConfig {
@@ -93,16 +93,16 @@ impl Builder {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub fn prune(&self) -> Result<()> {
-        let kept: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
-        self.images().collect_except(&kept)?;
+        let cached_layers: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
+        self.images().collect_except(&cached_layers)?;
 
         for context in find_unused(&self.digest_cache_dir())? {
             // Losing it only causes the context to be hashed again.
             let _ = fs::remove_file(context);
         }
 
-        for caches in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
-            for cache in find_unused(&caches.path())? {
+        for cache_dir in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
+            for cache in find_unused(&cache_dir.path())? {
                 let lock = File::open(&cache).map_err(Error::io("open", &cache))?;
                 if lock.try_lock().is_ok() {
                     skiff_runtime::remove_dir_all(&cache).map_err(Error::io("remove", &cache))?;

@@ -37,13 +37,13 @@ pub struct CacheEntry {
 pub struct CacheKey(Sha256);
 
 impl CacheKey {
-    /// Starts a key for a step of this kind on these layers. `newest` is `SOURCE_DATE_EPOCH`, which clamps file times.
-    pub fn new(kind: &str, below: &[LayerRecord], newest: Option<i64>) -> CacheKey {
+    /// Starts a key for a step of this kind on these layers. `source_date_epoch` clamps file times.
+    pub fn new(kind: &str, base_layers: &[LayerRecord], source_date_epoch: Option<i64>) -> CacheKey {
         let mut key = CacheKey(Sha256::new());
         key.add(VERSION);
         key.add(kind.as_bytes());
-        key.add(format!("{newest:?}").as_bytes());
-        key.layers(below);
+        key.add(format!("{source_date_epoch:?}").as_bytes());
+        key.layers(base_layers);
         key
     }
 
@@ -53,7 +53,7 @@ impl CacheKey {
         self.0.update(part);
     }
 
-    fn all(&mut self, parts: &[impl AsRef<[u8]>]) {
+    fn add_list(&mut self, parts: &[impl AsRef<[u8]>]) {
         self.add(&(parts.len() as u64).to_le_bytes());
         for part in parts.iter() {
             self.add(part.as_ref());
@@ -62,23 +62,27 @@ impl CacheKey {
 
     /// Adds layers by their diff IDs.
     pub fn layers(&mut self, layers: &[LayerRecord]) {
-        self.all(&layers.iter().map(|layer| layer.diff_id.as_str()).collect::<Vec<_>>());
+        self.add_list(&layers.iter().map(|layer| layer.diff_id.as_str()).collect::<Vec<_>>());
     }
 
     /// Adds selected files: names, permissions and content, but not times.
     pub fn sources(&mut self, sources: &[Source]) {
         self.add(&(sources.len() as u64).to_le_bytes());
         for source in sources {
-            self.all(&[source.name.as_encoded_bytes(), source.parents.as_os_str().as_encoded_bytes()]);
+            self.add_list(&[source.name.as_encoded_bytes(), source.parents.as_os_str().as_encoded_bytes()]);
             self.add(&(source.entries.len() as u64).to_le_bytes());
             for entry in &source.entries {
                 self.add(entry.below.as_os_str().as_encoded_bytes());
                 self.add(&entry.mode.to_le_bytes());
                 match &entry.kind {
                     Kind::Directory => self.add(b"directory"),
-                    Kind::File(digest) => self.all(&[&b"file"[..], digest.as_ref().map_or(&[][..], |digest| digest)]),
-                    Kind::Link(to) => self.all(&[&b"link"[..], to.as_os_str().as_encoded_bytes()]),
-                    Kind::Node(kind, device) => self.all(&[&b"node"[..], &kind.to_le_bytes(), &device.to_le_bytes()]),
+                    Kind::File(digest) => {
+                        self.add_list(&[&b"file"[..], digest.as_ref().map_or(&[][..], |digest| digest)])
+                    }
+                    Kind::Link(target) => self.add_list(&[&b"link"[..], target.as_os_str().as_encoded_bytes()]),
+                    Kind::Node(kind, device) => {
+                        self.add_list(&[&b"node"[..], &kind.to_le_bytes(), &device.to_le_bytes()])
+                    }
                 }
             }
         }
@@ -87,23 +91,23 @@ impl CacheKey {
     /// Adds the options of a copy.
     pub fn copy(&mut self, copy: &Copy) {
         self.add(copy.target.as_bytes());
-        for word in [&copy.chown, &copy.chmod] {
-            self.all(word.as_slice());
+        for option in [&copy.chown, &copy.chmod] {
+            self.add_list(option.as_slice());
         }
-        self.all(&copy.exclude);
+        self.add_list(&copy.exclude);
         self.add(&[u8::from(copy.add), u8::from(copy.parents), u8::from(copy.link), copy.unpack.map_or(2, u8::from)]);
         let documents = copy.documents.iter().flat_map(|document| [document.name.as_str(), document.text.as_str()]);
-        self.all(&documents.collect::<Vec<_>>());
+        self.add_list(&documents.collect::<Vec<_>>());
     }
 
     /// Adds the arguments and environment of a `RUN` step.
     pub fn step(&mut self, step: &RunStep) {
-        self.all(&step.args);
+        self.add_list(&step.args);
         let script = step.script.iter().flat_map(|script| [script.name.as_str(), script.text.as_str()]);
-        self.all(&script.collect::<Vec<_>>());
-        self.all(&step.env.iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>());
-        self.all(&[step.user.as_str(), step.cwd.as_str()]);
-        self.all(&step.mounts);
+        self.add_list(&script.collect::<Vec<_>>());
+        self.add_list(&step.env.iter().flat_map(|(name, value)| [name, value]).collect::<Vec<_>>());
+        self.add_list(&[step.user.as_str(), step.cwd.as_str()]);
+        self.add_list(&step.mounts);
         self.add(&[u8::from(step.no_network)]);
     }
 
@@ -145,24 +149,24 @@ impl Cache {
     /// Fails if the file cannot be written.
     pub fn put(&self, key: &str, entry: &CacheEntry) -> Result<()> {
         let path = self.dir.join(key);
-        let beside = self.dir.join(format!("{key}.{}", std::process::id()));
+        let temp_path = self.dir.join(format!("{key}.{}", std::process::id()));
         let write = || -> io::Result<()> {
-            fs::write(&beside, serde_json::to_vec(entry)?)?;
-            fs::rename(&beside, &path)
+            fs::write(&temp_path, serde_json::to_vec(entry)?)?;
+            fs::rename(&temp_path, &path)
         };
         write().map_err(Error::io("write", &path))
     }
 
-    /// Removes entries unused for longer than `unused`, and returns the layers of the rest.
+    /// Removes entries unused for longer than `ttl`, and returns the layers of the rest.
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
-    pub fn prune(&self, unused: Duration) -> Result<Vec<LayerRecord>> {
+    pub fn prune(&self, ttl: Duration) -> Result<Vec<LayerRecord>> {
         let mut layers = Vec::new();
         for file in fs::read_dir(&self.dir).map_err(Error::io("list", &self.dir))?.flatten() {
             let age =
                 file.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > unused) {
+            if age.is_some_and(|age| age > ttl) {
                 // Another build may have removed it already.
                 let _ = fs::remove_file(file.path());
                 continue;

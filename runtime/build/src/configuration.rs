@@ -149,9 +149,8 @@ impl Execution {
     /// Sets a variable, in place if it exists.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         let entry = format!("{name}={value}");
-        let place = self.env.iter_mut().find(|have| have.split('=').next() == Some(name));
-        match place {
-            Some(have) => *have = entry,
+        match self.env.iter_mut().find(|existing| existing.split('=').next() == Some(name)) {
+            Some(existing) => *existing = entry,
             None => self.env.push(entry),
         }
     }

@@ -29,11 +29,11 @@ pub struct BuildContext {
 }
 
 impl BuildContext {
-    /// Opens a context with the given or default Dockerfile. `known` is the digest cache directory.
+    /// Opens a context with the given or default Dockerfile. `cache_dir` is the digest cache directory.
     ///
     /// # Errors
     /// Fails if the directory or file is missing or cannot be parsed.
-    pub fn open(dir: &Path, dockerfile: Option<&Path>, known: &Path) -> Result<(BuildContext, Dockerfile)> {
+    pub fn open(dir: &Path, dockerfile: Option<&Path>, cache_dir: &Path) -> Result<(BuildContext, Dockerfile)> {
         let root = File::open(dir).map_err(Error::io("open the context", dir))?;
         if !root.metadata().is_ok_and(|metadata| metadata.is_dir()) {
             return Err(Error::new(format!("the context {} is not a directory", dir.display())));
@@ -52,10 +52,10 @@ impl BuildContext {
         let file = Dockerfile::read(&name, &bytes)?;
 
         // A Dockerfile-specific ignore file takes precedence over the context's.
-        let mut specific = path.clone().into_os_string();
-        specific.push(".dockerignore");
+        let mut specific_ignore = path.clone().into_os_string();
+        specific_ignore.push(".dockerignore");
         let mut ignore = DockerIgnore::default();
-        for path in [PathBuf::from(specific), dir.join(".dockerignore")] {
+        for path in [PathBuf::from(specific_ignore), dir.join(".dockerignore")] {
             match read(&root, dir, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Error::io("read", &path)(error)),
@@ -67,9 +67,9 @@ impl BuildContext {
             }
         }
 
-        let place = dir.canonicalize().map_err(Error::io("open the context", dir))?;
-        let name = skiff_runtime::image::Digest::of(place.as_os_str().as_encoded_bytes());
-        let digests = DigestCache::open(&known.join(name.hex()));
+        let canonical_dir = dir.canonicalize().map_err(Error::io("open the context", dir))?;
+        let name = skiff_runtime::image::Digest::of(canonical_dir.as_os_str().as_encoded_bytes());
+        let digests = DigestCache::open(&cache_dir.join(name.hex()));
         Ok((BuildContext { root: root.into(), ignore, digests }, file))
     }
 
@@ -91,31 +91,31 @@ impl BuildContext {
 /// context from stdin is a tar archive, or a Dockerfile without other files.
 pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> Result<(PathBuf, Option<PathBuf>)> {
     let dash = Path::new("-");
-    let saved = scratch.join("stdin");
-    let unpacked = scratch.join("context");
+    let stdin_path = scratch.join("stdin");
+    let context_dir = scratch.join("context");
     let save = || {
-        let mut file = File::options().read(true).write(true).create_new(true).open(&saved)?;
+        let mut file = File::options().read(true).write(true).create_new(true).open(&stdin_path)?;
         io::copy(&mut io::stdin(), &mut file)?;
         file.rewind().map(|()| file)
     };
     let unpack = || {
         let mut file = save()?;
-        std::fs::create_dir(&unpacked)?;
+        std::fs::create_dir(&context_dir)?;
         let is_archive = archive::is_archive(&mut file)?;
         if is_archive {
-            archive::unpack(&file, &unpacked)?;
+            archive::unpack(&file, &context_dir)?;
         }
         Ok(is_archive)
     };
-    let failed = |error: io::Error| Error::new(format!("read stdin: {error}"));
+    let stdin_error = |error: io::Error| Error::new(format!("read stdin: {error}"));
 
     match (dir == dash, dockerfile == Some(dash)) {
         (true, true) => Err(Error::new("stdin cannot be both the context and the Dockerfile")),
         (false, false) => Ok((dir.to_owned(), dockerfile.map(PathBuf::from))),
-        (false, true) => save().map(|_| (dir.to_owned(), Some(saved.clone()))).map_err(failed),
-        (true, false) => match (unpack().map_err(failed)?, dockerfile) {
-            (true, _) => Ok((unpacked.clone(), dockerfile.map(|name| unpacked.join(name)))),
-            (false, None) => Ok((unpacked, Some(saved))),
+        (false, true) => save().map(|_| (dir.to_owned(), Some(stdin_path.clone()))).map_err(stdin_error),
+        (true, false) => match (unpack().map_err(stdin_error)?, dockerfile) {
+            (true, _) => Ok((context_dir.clone(), dockerfile.map(|name| context_dir.join(name)))),
+            (false, None) => Ok((context_dir, Some(stdin_path))),
             (false, Some(_)) => Err(Error::new("with -f, the context on stdin must be a tar archive")),
         },
     }
@@ -125,14 +125,14 @@ pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> R
 /// repository must not expose the host's files.
 fn read(context: &File, dir: &Path, path: &Path) -> io::Result<Vec<u8>> {
     let absolute = std::path::absolute(path)?;
-    let inside = absolute.strip_prefix(std::path::absolute(dir)?).ok();
-    let file = match inside.filter(|inside| !inside.components().any(|part| part == Component::ParentDir)) {
-        Some(inside) => {
-            let found = File::from(skiff_runtime::open_in_root(context.as_raw_fd(), inside, OFlag::O_PATH)?);
-            if !found.metadata()?.is_file() {
+    let relative = absolute.strip_prefix(std::path::absolute(dir)?).ok();
+    let file = match relative.filter(|relative| !relative.components().any(|part| part == Component::ParentDir)) {
+        Some(relative) => {
+            let handle = File::from(skiff_runtime::open_in_root(context.as_raw_fd(), relative, OFlag::O_PATH)?);
+            if !handle.metadata()?.is_file() {
                 return Err(io::Error::other("it is not a regular file"));
             }
-            File::open(skiff_runtime::fd_path(&found))?
+            File::open(skiff_runtime::fd_path(&handle))?
         }
         None => File::open(path)?,
     };

@@ -39,8 +39,8 @@ pub struct Selection {
     pub chosen: Vec<Source>,
     /// Downloads and here-documents, in a temporary directory.
     pub created: Vec<Source>,
-    /// The number of leading entries of `made` that are downloads.
-    fetched: usize,
+    /// The number of leading entries of `created` that are downloads.
+    download_count: usize,
     scratch: ScratchDir,
 }
 
@@ -50,7 +50,7 @@ pub struct Selection {
 /// Fails if a source is missing.
 pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> Result<Selection> {
     let scratch = store.scratch()?;
-    let (remote, local): (Vec<&String>, Vec<&String>) =
+    let (urls, paths): (Vec<&String>, Vec<&String>) =
         copy.sources.iter().partition(|source| copy.add && fetch::is_url(source));
     if let Some(source) = copy.sources.iter().find(|source| copy.add && fetch::is_repository(source)) {
         return Err(Error::new(format!(
@@ -59,10 +59,10 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
     }
 
     let mut names = Vec::new();
-    for url in &remote {
+    for url in &urls {
         names.push(fetch::fetch(url, copy.checksum.as_deref(), scratch.path()).await?);
     }
-    if copy.checksum.is_some() && remote.len() != 1 {
+    if copy.checksum.is_some() && urls.len() != 1 {
         return Err(Error::new("--checksum is for one URL"));
     }
 
@@ -80,21 +80,22 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
     }
 
     let chosen = match from {
-        CopySource::Context(context) => block_in_place(|| choose(&context.tree(), copy, &local))?,
+        CopySource::Context(context) => block_in_place(|| find_sources(&context.tree(), copy, &paths))?,
         CopySource::Layers(_) => Vec::new(),
     };
-    if matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty() && !copy.target.ends_with('/') {
-        return Err(nothing(copy));
+    let has_no_source = matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty();
+    if has_no_source && !copy.target.ends_with('/') {
+        return Err(no_match_error(copy));
     }
 
-    let created = in_directory(scratch.path(), |tree| {
-        let found = names.iter().map(|name| tree.find(&escape_pattern(name), &Filter::default()));
-        Ok(found.collect::<Result<Vec<_>>>()?.concat())
+    let created = with_source_tree(scratch.path(), |tree| {
+        let matched = names.iter().map(|name| tree.find(&escape_pattern(name), &Filter::default()));
+        Ok(matched.collect::<Result<Vec<_>>>()?.concat())
     })?;
-    Ok(Selection { chosen, created, fetched: remote.len(), scratch })
+    Ok(Selection { chosen, created, download_count: urls.len(), scratch })
 }
 
-fn choose(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
+fn find_sources(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
     let exclude = exclusions(copy)?;
     let filter = Filter { exclude: exclude.as_ref(), parents: copy.parents };
     Ok(sources.iter().map(|source| tree.find(source, &filter)).collect::<Result<Vec<_>>>()?.concat())
@@ -108,7 +109,7 @@ fn escape_pattern(name: &str) -> String {
 }
 
 /// A pattern may match nothing if the target is a directory, as in `COPY yarn.lock* ./`.
-fn nothing(copy: &Copy) -> Error {
+fn no_match_error(copy: &Copy) -> Error {
     Error::new(format!("there is nothing that {} matches", copy.sources.join(" ")))
 }
 
@@ -118,7 +119,7 @@ fn exclusions(copy: &Copy) -> Result<Option<DockerIgnore>> {
     Ok((!copy.exclude.is_empty()).then_some(ignore))
 }
 
-fn in_directory<T>(dir: &Path, work: impl FnOnce(&SourceTree<'_>) -> Result<T>) -> Result<T> {
+fn with_source_tree<T>(dir: &Path, work: impl FnOnce(&SourceTree<'_>) -> Result<T>) -> Result<T> {
     let root = OwnedFd::from(File::open(dir).map_err(Error::io("open", dir))?);
     work(&SourceTree { root: &root, ignore: &DockerIgnore::default(), digests: Some(&DigestCache::default()) })
 }
@@ -132,34 +133,39 @@ pub fn apply(
     copy: &Copy,
     from: &CopySource<'_>,
     selection: &Selection,
-    below: &[LayerRecord],
-    newest: Option<i64>,
+    base_layers: &[LayerRecord],
+    source_date_epoch: Option<i64>,
 ) -> Result<Option<LayerRecord>> {
     let scratch = store.scratch()?;
-    let under = store.names(below);
+    let base_names = store.names(base_layers);
     let owner = match &copy.chown {
-        Some(text) => Some(store.with_mounted(&under, None, |root| resolve_owner(root, text))??),
+        Some(text) => Some(store.with_mounted(&base_names, None, |root| resolve_owner(root, text))??),
         None => None,
     };
     let mode = copy.chmod.as_deref().map(Mode::read).transpose().map_err(Error::new)?;
     // A linked copy ignores the base layers.
-    let under = if copy.link { Vec::new() } else { under };
-    let below = if copy.link { &[][..] } else { below };
+    let base_names = if copy.link { Vec::new() } else { base_names };
+    let base_layers = if copy.link { &[][..] } else { base_layers };
 
-    let put = |tree: &SourceTree<'_>, sources: &[Source], root: &OwnedFd, default: Option<(u32, u32)>| {
-        place(tree, sources, &CopyTarget { root, path: &copy.target, owner: owner.or(default), mode: mode.as_ref() })
+    let put = |tree: &SourceTree<'_>, sources: &[Source], root: &OwnedFd, default_owner: Option<(u32, u32)>| {
+        place(
+            tree,
+            sources,
+            &CopyTarget { root, path: &copy.target, owner: owner.or(default_owner), mode: mode.as_ref() },
+        )
     };
     match from {
-        CopySource::Context(context) => store.with_mounted(&under, Some(scratch.path()), |root| {
-            let (archives, files) = split(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
+        CopySource::Context(context) => store.with_mounted(&base_names, Some(scratch.path()), |root| {
+            let (archives, files) =
+                split_archives(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
             put(&context.tree(), &files, root, Some((0, 0)))?;
             for file in archives {
                 with_unpacked(store, &file, |tree, sources| put(tree, sources, root, None))?;
             }
-            in_directory(selection.scratch.path(), |tree| {
-                let (fetched, written) = selection.created.split_at(selection.fetched);
-                let (archives, files) = split(tree, fetched, copy.unpack == Some(true))?;
-                put(tree, &[&files, written].concat(), root, Some((0, 0)))?;
+            with_source_tree(selection.scratch.path(), |tree| {
+                let (downloads, documents) = selection.created.split_at(selection.download_count);
+                let (archives, files) = split_archives(tree, downloads, copy.unpack == Some(true))?;
+                put(tree, &[&files, documents].concat(), root, Some((0, 0)))?;
                 archives
                     .iter()
                     .try_for_each(|file| with_unpacked(store, file, |tree, sources| put(tree, sources, root, None)))
@@ -168,23 +174,24 @@ pub fn apply(
         CopySource::Layers(layers) => store.with_mounted(&store.names(layers), None, |source| {
             let ignore = DockerIgnore::default();
             let tree = SourceTree { root: source, ignore: &ignore, digests: None };
-            let found = choose(&tree, copy, &copy.sources.iter().collect::<Vec<_>>())?;
-            if found.is_empty() && !copy.target.ends_with('/') {
-                return Err(nothing(copy));
+            let matched = find_sources(&tree, copy, &copy.sources.iter().collect::<Vec<_>>())?;
+            if matched.is_empty() && !copy.target.ends_with('/') {
+                return Err(no_match_error(copy));
             }
-            store.with_mounted(&under, Some(scratch.path()), |root| put(&tree, &found, root, None))?
+            store.with_mounted(&base_names, Some(scratch.path()), |root| put(&tree, &matched, root, None))?
         })??,
     }
 
-    layer::commit(store, &scratch.path().join("upper"), below, newest)
+    layer::commit(store, &scratch.path().join("upper"), base_layers, source_date_epoch)
 }
 
 /// Splits sources into opened archives and other files.
-fn split(tree: &SourceTree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
+fn split_archives(tree: &SourceTree<'_>, sources: &[Source], should_unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
     let mut archives = Vec::new();
     let mut others = Vec::new();
     for source in sources {
-        let path = source.entries.first().map(|entry| entry.path.as_path()).filter(|_| unpack && !source.is_directory);
+        let path =
+            source.entries.first().map(|entry| entry.path.as_path()).filter(|_| should_unpack && !source.is_directory);
         let file = match path {
             Some(path) => {
                 let open = || {

@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::error::{Error, Result};
 
 /// Minimum age of a cacheable file in nanoseconds, far above any filesystem's timestamp granularity.
-const SETTLED_NS: i128 = 2_000_000_000;
+const MIN_AGE_NS: i128 = 2_000_000_000;
 /// The size of a stored entry: seven numbers and a digest.
 const ENTRY_BYTES: usize = 7 * 8 + 32;
 
@@ -24,7 +24,7 @@ type Version = [i64; 7];
 #[derive(Debug, Default)]
 pub struct DigestCache {
     file: Option<PathBuf>,
-    known: BTreeMap<Version, [u8; 32]>,
+    loaded: BTreeMap<Version, [u8; 32]>,
     /// The entries that this build used; only these are saved.
     used: Mutex<BTreeMap<Version, [u8; 32]>>,
 }
@@ -47,7 +47,7 @@ impl DigestCache {
             }
             Some((version, digest.try_into().ok()?))
         });
-        DigestCache { file: Some(file.to_owned()), known: entries.collect(), used: Mutex::default() }
+        DigestCache { file: Some(file.to_owned()), loaded: entries.collect(), used: Mutex::default() }
     }
 
     fn used(&self) -> MutexGuard<'_, BTreeMap<Version, [u8; 32]>> {
@@ -57,16 +57,16 @@ impl DigestCache {
     /// The digest of a file that has not changed since it was read.
     pub fn get(&self, metadata: &Metadata) -> Option<[u8; 32]> {
         let version = version(metadata);
-        let digest = self.known.get(&version).copied()?;
+        let digest = self.loaded.get(&version).copied()?;
         self.used().insert(version, digest);
         Some(digest)
     }
 
     /// Caches a digest. `metadata` must be from before the file was read.
     pub fn put(&self, metadata: &Metadata, digest: [u8; 32]) {
-        let changed = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
+        let changed_at_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128);
-        if now - changed > SETTLED_NS {
+        if now - changed_at_ns > MIN_AGE_NS {
             self.used().insert(version(metadata), digest);
         }
     }
@@ -77,7 +77,7 @@ impl DigestCache {
     /// Fails if the file cannot be written.
     pub fn save(&self) -> Result<()> {
         let used = self.used();
-        let Some(file) = self.file.as_ref().filter(|_| *used != self.known) else { return Ok(()) };
+        let Some(file) = self.file.as_ref().filter(|_| *used != self.loaded) else { return Ok(()) };
 
         let mut bytes = Vec::with_capacity(used.len() * ENTRY_BYTES);
         for (version, digest) in used.iter() {
@@ -87,8 +87,8 @@ impl DigestCache {
             bytes.extend_from_slice(digest);
         }
 
-        let beside = file.with_extension(std::process::id().to_string());
-        fs::write(&beside, bytes).and_then(|()| fs::rename(&beside, file)).map_err(Error::io("write", file))
+        let temp_path = file.with_extension(std::process::id().to_string());
+        fs::write(&temp_path, bytes).and_then(|()| fs::rename(&temp_path, file)).map_err(Error::io("write", file))
     }
 }
 

@@ -46,7 +46,8 @@ impl<'a> Expander<'a> {
     /// Fails on an unterminated quote or brace, an unknown substitution, an unset required variable (`${x:?message}`),
     /// or an exceeded limit.
     pub fn word(&mut self, text: &str) -> Result<String, String> {
-        self.until(&mut text.chars().peekable(), None, Mode::Word).map_err(|message| format!("{message} in {text:?}"))
+        self.expand_until(&mut text.chars().peekable(), None, Mode::Word)
+            .map_err(|message| format!("{message} in {text:?}"))
     }
 
     /// Expands a here-document, preserving its quotes.
@@ -54,10 +55,10 @@ impl<'a> Expander<'a> {
     /// # Errors
     /// As for [`Expander::word`].
     pub fn document(&mut self, text: &str) -> Result<String, String> {
-        self.until(&mut text.chars().peekable(), None, Mode::Document)
+        self.expand_until(&mut text.chars().peekable(), None, Mode::Document)
     }
 
-    fn until(&mut self, text: &mut Text<'_>, stop: Option<char>, mode: Mode) -> Result<String, String> {
+    fn expand_until(&mut self, text: &mut Text<'_>, stop: Option<char>, mode: Mode) -> Result<String, String> {
         let mut out = String::new();
         loop {
             match text.next() {
@@ -65,7 +66,7 @@ impl<'a> Expander<'a> {
                 None => return Err(format!("a {} is missing", stop.unwrap_or_default())),
                 Some(character) if Some(character) == stop => return Ok(out),
                 Some('$') => out.push_str(&self.variable(text)?),
-                Some('\'') if mode != Mode::Document => single_quoted(text, &mut out)?,
+                Some('\'') if mode != Mode::Document => read_single_quoted(text, &mut out)?,
                 Some('"') if mode != Mode::Document => self.double_quoted(text, &mut out)?,
                 Some(character) if character == self.escape => match (mode, text.next()) {
                     (Mode::Document, Some(next)) if next != '$' && next != character => out.extend([character, next]),
@@ -104,7 +105,7 @@ impl<'a> Expander<'a> {
             return self.charge(value?);
         }
 
-        let name = name(text);
+        let name = read_name(text);
         if name.is_empty() {
             return Ok("$".into());
         }
@@ -120,49 +121,49 @@ impl<'a> Expander<'a> {
 
     /// Expands `${name}` and its variants, after the brace.
     fn expand_braces(&mut self, text: &mut Text<'_>) -> Result<String, String> {
-        let name = name(text);
+        let name = read_name(text);
         if name.is_empty() {
             return Err("${ is not followed by a name".into());
         }
 
-        let set = (self.value)(&name);
+        let raw_value = (self.value)(&name);
         // With a colon, an empty value counts as unset.
         let has_colon = text.next_if_eq(&':').is_some();
-        let value = set.clone().filter(|value| !has_colon || !value.is_empty());
+        let value = raw_value.clone().filter(|value| !has_colon || !value.is_empty());
         let is_doubled = |text: &mut Text<'_>, character| text.next_if_eq(&character).is_some();
 
         match text.next() {
-            Some('}') if !has_colon => Ok(set.unwrap_or_default()),
+            Some('}') if !has_colon => Ok(raw_value.unwrap_or_default()),
             Some('-') => {
-                let word = self.until(text, Some('}'), Mode::Word)?;
+                let word = self.expand_until(text, Some('}'), Mode::Word)?;
                 Ok(value.unwrap_or(word))
             }
             Some('+') => {
-                let word = self.until(text, Some('}'), Mode::Word)?;
+                let word = self.expand_until(text, Some('}'), Mode::Word)?;
                 Ok(value.map(|_| word).unwrap_or_default())
             }
             Some('?') => {
-                let word = self.until(text, Some('}'), Mode::Word)?;
+                let word = self.expand_until(text, Some('}'), Mode::Word)?;
                 value.ok_or_else(|| format!("{name} must be set{}{word}", if word.is_empty() { "" } else { ": " }))
             }
-            Some(end @ ('#' | '%')) if !has_colon => {
-                let longest = is_doubled(text, end);
-                let pattern = self.until(text, Some('}'), Mode::Pattern)?;
-                let side = if end == '#' { Cut::Front { longest } } else { Cut::Back { longest } };
-                cut(&set.unwrap_or_default(), &pattern, side)
+            Some(operator @ ('#' | '%')) if !has_colon => {
+                let longest = is_doubled(text, operator);
+                let pattern = self.expand_until(text, Some('}'), Mode::Pattern)?;
+                let side = if operator == '#' { Cut::Front { longest } } else { Cut::Back { longest } };
+                cut(&raw_value.unwrap_or_default(), &pattern, side)
             }
             Some('/') if !has_colon => {
                 let replace_all = is_doubled(text, '/');
-                let pattern = self.until(text, Some('/'), Mode::Pattern)?;
-                let replacement = self.until(text, Some('}'), Mode::Word)?;
-                replace(&set.unwrap_or_default(), &pattern, &replacement, replace_all)
+                let pattern = self.expand_until(text, Some('/'), Mode::Pattern)?;
+                let replacement = self.expand_until(text, Some('}'), Mode::Word)?;
+                replace(&raw_value.unwrap_or_default(), &pattern, &replacement, replace_all)
             }
             _ => Err(format!("there is no such substitution of {name}")),
         }
     }
 }
 
-fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
+fn read_single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
     loop {
         match text.next() {
             None => return Err("a ' is missing".into()),
@@ -173,7 +174,7 @@ fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
 }
 
 /// Reads a name, a number, or a special shell parameter, which has no value here.
-fn name(text: &mut Text<'_>) -> String {
+fn read_name(text: &mut Text<'_>) -> String {
     let mut name = String::new();
     match text.peek() {
         Some(character) if character.is_ascii_digit() => {

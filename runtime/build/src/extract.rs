@@ -15,8 +15,8 @@ use crate::tree::{Filter, SourceTree};
 ///
 /// # Errors
 /// Fails if the image cannot be mounted or a file cannot be written.
-pub fn extract(store: &ImageStore, image: &ImageRecord, into: &Path) -> Result<()> {
-    let target = OwnedFd::from(File::open(into).map_err(Error::io("open", into))?);
+pub fn extract(store: &ImageStore, image: &ImageRecord, destination: &Path) -> Result<()> {
+    let target = OwnedFd::from(File::open(destination).map_err(Error::io("open", destination))?);
     store.with_mounted(&store.names(&image.layers), None, |root| {
         let tree = SourceTree { root, ignore: &DockerIgnore::default(), digests: None };
         let sources = tree.find(".", &Filter::default())?;

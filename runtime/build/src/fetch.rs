@@ -37,7 +37,7 @@ pub fn is_repository(source: &str) -> bool {
 ///
 /// # Errors
 /// Fails if the download fails or does not match `checksum`.
-pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<String> {
+pub async fn fetch(url: &str, checksum: Option<&str>, destination: &Path) -> Result<String> {
     let fail = |reason: String| Error::new(format!("fetch {url}: {reason}"));
     let parsed = Url::parse(url).map_err(|error| fail(error.to_string()))?;
     let name = parsed
@@ -45,7 +45,7 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
         .and_then(|mut parts| parts.next_back().map(str::to_owned))
         .filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| fail("its path has no file name".into()))?;
-    let path = into.join(&name);
+    let path = destination.join(&name);
 
     // Another provider may be installed already; any will do.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -60,9 +60,9 @@ pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<Str
 
     let modified = last_modified(&response);
     let digest = download(response, &path).await.map_err(fail)?;
-    if let Some(wanted) = checksum.filter(|wanted| **wanted != digest) {
+    if let Some(expected) = checksum.filter(|expected| **expected != digest) {
         return Err(fail(format!(
-            "it has the digest {digest}, not {wanted}: the file has changed, or the checksum is wrong"
+            "it has the digest {digest}, not {expected}: the file has changed, or the checksum is wrong"
         )));
     }
 
@@ -80,12 +80,12 @@ async fn download(mut response: Response, path: &Path) -> std::result::Result<St
     let mut hasher = Hasher(Sha256::new());
     let mut bytes = 0u64;
 
-    while let Some(piece) = response.chunk().await.map_err(|error| error_chain(&error))? {
-        bytes += piece.len() as u64;
+    while let Some(chunk) = response.chunk().await.map_err(|error| error_chain(&error))? {
+        bytes += chunk.len() as u64;
         if bytes > FILE_BYTES_MAX {
             return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
         }
-        file.write_all(&piece).and_then(|()| hasher.write_all(&piece)).map_err(|error| error.to_string())?;
+        file.write_all(&chunk).and_then(|()| hasher.write_all(&chunk)).map_err(|error| error.to_string())?;
     }
 
     let digits: String = hex::encode(hasher.0.finalize());

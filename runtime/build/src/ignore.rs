@@ -36,13 +36,13 @@ impl DockerIgnore {
         }
 
         let mut ignore = DockerIgnore::default();
-        for (number, row) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-            if !row.starts_with('#') {
-                let source_line = || SourceLine { file: file.to_owned(), line: number + 1, text: row.to_owned() };
-                if row.contains(char::REPLACEMENT_CHARACTER) {
+        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+            if !line.starts_with('#') {
+                let source_line = || SourceLine { file: file.to_owned(), line: number + 1, text: line.to_owned() };
+                if line.contains(char::REPLACEMENT_CHARACTER) {
                     return Err(Error::new("this pattern is not UTF-8; save the file as UTF-8").at(&source_line()));
                 }
-                ignore.add(row).map_err(|message| Error::new(message).at(&source_line()))?;
+                ignore.add(line).map_err(|message| Error::new(message).at(&source_line()))?;
             }
         }
         Ok(ignore)
@@ -52,13 +52,13 @@ impl DockerIgnore {
     ///
     /// # Errors
     /// Fails if the pattern is invalid.
-    pub fn add(&mut self, row: &str) -> std::result::Result<(), String> {
-        let row = row.trim();
-        let (is_negated, pattern) = row.strip_prefix('!').map_or((false, row), |pattern| (true, pattern.trim()));
+    pub fn add(&mut self, line: &str) -> std::result::Result<(), String> {
+        let line = line.trim();
+        let (is_negated, pattern) = line.strip_prefix('!').map_or((false, line), |pattern| (true, pattern.trim()));
         let pattern = clean(pattern);
 
         if pattern.is_empty() {
-            return if is_negated && row == "!" { Err("! is not followed by a pattern".into()) } else { Ok(()) };
+            return if is_negated && line == "!" { Err("! is not followed by a pattern".into()) } else { Ok(()) };
         }
         if self.rules.len() == RULES_MAX {
             return Err(format!("there are more than {RULES_MAX} patterns; list directories instead of their files"));
@@ -76,8 +76,8 @@ impl DockerIgnore {
             if rule.is_negated != is_ignored {
                 continue;
             }
-            let mut above = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
-            if above.any(|path| rule.pattern.matches(path.as_os_str().as_encoded_bytes())) {
+            let mut ancestors = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
+            if ancestors.any(|path| rule.pattern.matches(path.as_os_str().as_encoded_bytes())) {
                 is_ignored = !rule.is_negated;
             }
         }

@@ -28,24 +28,23 @@ use crate::xattrs;
 pub fn commit(
     store: &ImageStore,
     upper: &Path,
-    below: &[LayerRecord],
+    base_layers: &[LayerRecord],
     newest: Option<i64>,
 ) -> Result<Option<LayerRecord>> {
-    let dirs = store.names(below).into_iter().map(|name| File::open(store.layers_dir().join(name)));
+    let dirs = store.names(base_layers).into_iter().map(|name| File::open(store.layers_dir().join(name)));
     let dirs = dirs.collect::<io::Result<Vec<_>>>().map_err(Error::io("open", &store.layers_dir()))?;
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     let exists = |path: &Path| dirs.iter().any(|dir| open_in_root(dir.as_raw_fd(), path, flags).is_ok());
-    let difference = LayerDiff { upper, below: &exists, newest };
-    if difference.is_empty().map_err(Error::io("list", upper))? {
+    let diff = LayerDiff { upper, below: &exists, newest };
+    if diff.is_empty().map_err(Error::io("list", upper))? {
         return Ok(None);
     }
 
     // An image's root is always owned by root and world-readable; layers do not record it.
-    let root = std::os::unix::fs::chown(upper, Some(0), Some(0))
-        .and_then(|()| fs::set_permissions(upper, PermissionsExt::from_mode(0o755)));
-    root.map_err(Error::io("write", upper))?;
+    std::os::unix::fs::chown(upper, Some(0), Some(0)).map_err(Error::io("write", upper))?;
+    fs::set_permissions(upper, PermissionsExt::from_mode(0o755)).map_err(Error::io("write", upper))?;
 
-    Ok(Some(store.commit_layer(upper, |out| difference.write(out))?))
+    Ok(Some(store.commit_layer(upper, |out| diff.write(out))?))
 }
 
 /// Writes an upper directory as a tar.
@@ -70,7 +69,7 @@ impl LayerDiff<'_> {
     /// Fails on an unreadable file or a name that layers cannot represent.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
         let mut tar = Builder::new(out);
-        let mut names = BTreeMap::new();
+        let mut hard_links = BTreeMap::new();
         // A stack of paths to visit.
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
@@ -82,10 +81,10 @@ impl LayerDiff<'_> {
             let host_path = self.upper.join(&path);
             let metadata = fs::symlink_metadata(&host_path)?;
             let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-            self.entry(&mut tar, &path, &metadata, &mut names).map_err(with_path)?;
+            self.entry(&mut tar, &path, &metadata, &mut hard_links).map_err(with_path)?;
             if metadata.is_dir() {
                 match xattrs::is_opaque(&host_path)? {
-                    true if (self.below)(&path) => empty(&mut tar, &path.join(".wh..wh..opq"))?,
+                    true if (self.below)(&path) => append_marker(&mut tar, &path.join(".wh..wh..opq"))?,
                     // Clear the attribute, so that the directory matches the tar when stacked on other layers.
                     true => xattrs::clear_opaque(&host_path)?,
                     false => {}
@@ -110,7 +109,7 @@ impl LayerDiff<'_> {
         tar: &mut Builder<impl Write>,
         path: &Path,
         metadata: &Metadata,
-        names: &mut BTreeMap<u64, PathBuf>,
+        hard_links: &mut BTreeMap<u64, PathBuf>,
     ) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default();
         if name.as_bytes().starts_with(b".wh.") {
@@ -122,9 +121,9 @@ impl LayerDiff<'_> {
 
         let kind = metadata.file_type();
         if kind.is_char_device() && metadata.rdev() == 0 {
-            let mut mark = std::ffi::OsString::from(".wh.");
-            mark.push(name);
-            return empty(tar, &path.with_file_name(mark));
+            let mut whiteout = std::ffi::OsString::from(".wh.");
+            whiteout.push(name);
+            return append_marker(tar, &path.with_file_name(whiteout));
         }
         // A socket is meaningless without its listener.
         if kind.is_socket() {
@@ -134,18 +133,18 @@ impl LayerDiff<'_> {
         let host_path = self.upper.join(path);
         let mut header = self.header(&host_path, metadata)?;
         if metadata.nlink() > 1 && !metadata.is_dir() {
-            if let Some(first) = names.get(&metadata.ino()) {
+            if let Some(link_target) = hard_links.get(&metadata.ino()) {
                 header.set_entry_type(EntryType::Link);
-                return tar.append_link(&mut header, path, first);
+                return tar.append_link(&mut header, path, link_target);
             }
-            names.insert(metadata.ino(), path.to_owned());
+            hard_links.insert(metadata.ino(), path.to_owned());
         }
 
         let attributes = xattrs::read(&host_path, false)?;
         if !attributes.is_empty() {
-            let keyed: Vec<_> =
+            let pax_records: Vec<_> =
                 attributes.iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect();
-            tar.append_pax_extensions(keyed.iter().map(|(key, value)| (key.as_str(), value.as_slice())))?;
+            tar.append_pax_extensions(pax_records.iter().map(|(key, value)| (key.as_str(), value.as_slice())))?;
         }
 
         if kind.is_symlink() {
@@ -188,7 +187,7 @@ impl LayerDiff<'_> {
 }
 
 /// Appends an empty marker file.
-fn empty(tar: &mut Builder<impl Write>, path: &Path) -> io::Result<()> {
+fn append_marker(tar: &mut Builder<impl Write>, path: &Path) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_mode(0o644);
     header.set_uid(0);

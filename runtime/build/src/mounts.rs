@@ -35,20 +35,20 @@ pub fn source(text: &str) -> Option<&str> {
 /// The remaining options of one mount during parsing.
 struct Options<'t> {
     text: &'t str,
-    left: Vec<(&'t str, Option<&'t str>)>,
+    remaining: Vec<(&'t str, Option<&'t str>)>,
 }
 
 impl<'t> Options<'t> {
     /// Takes the value of the first option with one of these names.
     fn take(&mut self, names: &[&str]) -> Option<&'t str> {
-        let at = self.left.iter().position(|(name, value)| names.contains(name) && value.is_some())?;
-        self.left.remove(at).1
+        let index = self.remaining.iter().position(|(name, value)| names.contains(name) && value.is_some())?;
+        self.remaining.remove(index).1
     }
 
     /// Takes a flag given as `name` or `name=true`.
     fn flag(&mut self, names: &[&str]) -> Result<bool, String> {
-        let Some(at) = self.left.iter().position(|(name, _)| names.contains(name)) else { return Ok(false) };
-        match self.left.remove(at) {
+        let Some(index) = self.remaining.iter().position(|(name, _)| names.contains(name)) else { return Ok(false) };
+        match self.remaining.remove(index) {
             (_, None | Some("true" | "1")) => Ok(true),
             (_, Some("false" | "0")) => Ok(false),
             (name, Some(value)) => Err(format!("--mount={}: {name}={value} is neither true nor false", self.text)),
@@ -66,23 +66,23 @@ impl<'t> Options<'t> {
 /// # Errors
 /// Fails on an unknown option or an invalid value.
 pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
-    let left = text.split(',').map(|option| match option.split_once('=') {
+    let remaining = text.split(',').map(|option| match option.split_once('=') {
         Some((name, value)) => (name, Some(value)),
         None => (option, None),
     });
-    let mut options = Options { text, left: left.collect() };
+    let mut options = Options { text, remaining: remaining.collect() };
 
     let target = options.take(&["target", "dst", "destination"]).map(|path| absolute(path, cwd));
     let mount = match options.take(&["type"]).unwrap_or("bind") {
-        "bind" => bind(&mut options, require_target(target, text)?),
-        "cache" => cache(&mut options, require_target(target, text)?),
-        "tmpfs" => tmpfs(&mut options, require_target(target, text)?),
-        "secret" => secret(&mut options, target),
+        "bind" => parse_bind(&mut options, require_target(target, text)?),
+        "cache" => parse_cache(&mut options, require_target(target, text)?),
+        "tmpfs" => parse_tmpfs(&mut options, require_target(target, text)?),
+        "secret" => parse_secret(&mut options, target),
         "ssh" => Err("--mount=type=ssh is not supported: pass the key as a secret (type=secret)".into()),
         other => Err(format!("--mount=type={other} must be one of bind, cache, tmpfs, secret")),
     }?;
 
-    match options.left.first() {
+    match options.remaining.first() {
         None => Ok(mount),
         Some((name, _)) => Err(format!("--mount={text}: the option {name:?} is not supported there")),
     }
@@ -97,8 +97,8 @@ fn absolute(path: &str, cwd: &str) -> String {
     format!("/{}", skiff_runtime::clean(&joined).to_string_lossy())
 }
 
-fn bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
-    let has_read_only = options.left.iter().any(|(name, _)| ["ro", "readonly"].contains(name));
+fn parse_bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
+    let has_read_only = options.remaining.iter().any(|(name, _)| ["ro", "readonly"].contains(name));
     let is_writable = options.flag(&["rw", "readwrite"])? || has_read_only;
     let read_only = options.flag(&["ro", "readonly"])?;
     Ok(Mount::Bind {
@@ -109,7 +109,7 @@ fn bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     })
 }
 
-fn cache(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
+fn parse_cache(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     let sharing = match options.take(&["sharing"]) {
         None | Some("shared") => Sharing::Shared,
         Some("private") => Sharing::Private,
@@ -126,7 +126,7 @@ fn cache(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     })
 }
 
-fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
+fn parse_tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     let size = options.take(&["size"]).unwrap_or("0");
     let digits = size.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     let shift = match size[digits.len()..].to_ascii_lowercase().as_str() {
@@ -141,7 +141,7 @@ fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     Ok(Mount::Tmpfs { target, size_bytes: bytes.ok_or_else(|| format!("size={size} is not a size such as 64m"))? })
 }
 
-fn secret(options: &mut Options<'_>, target: Option<String>) -> Result<Mount, String> {
+fn parse_secret(options: &mut Options<'_>, target: Option<String>) -> Result<Mount, String> {
     let env = options.take(&["env"]).map(str::to_owned);
     let base = target.as_deref().and_then(|target| target.rsplit('/').next());
     let id = options.take(&["id", "source", "src"]).or(base).ok_or("a secret needs its name: id=NAME")?.to_owned();

@@ -17,14 +17,14 @@ pub enum PathPattern {
 }
 
 /// Matches one non-slash character or one non-ASCII byte.
-const ONE: &str = r"(?:[^/]|(?-u:[\x80-\xff]))";
+const ANY_CHARACTER: &str = r"(?:[^/]|(?-u:[\x80-\xff]))";
 
 impl PathPattern {
-    /// Compiles a pattern. With `deep`, `**` matches zero or more directories; otherwise it equals `*`.
+    /// Compiles a pattern. With `is_recursive`, `**` matches zero or more directories; otherwise it equals `*`.
     ///
     /// # Errors
     /// Fails if the pattern is invalid.
-    pub fn new(text: &str, deep: bool) -> Result<PathPattern, String> {
+    pub fn new(text: &str, is_recursive: bool) -> Result<PathPattern, String> {
         if !is_pattern(text) {
             return Ok(PathPattern::Exact(text.into()));
         }
@@ -33,15 +33,15 @@ impl PathPattern {
         let mut chars = text.chars().peekable();
         while let Some(character) = chars.next() {
             match character {
-                '*' if deep && chars.next_if_eq(&'*').is_some() => {
+                '*' if is_recursive && chars.next_if_eq(&'*').is_some() => {
                     chars.next_if_eq(&'/');
                     expression.push_str(if chars.peek().is_none() { "(?-u:.)*" } else { "(?:(?-u:.)*/)?" });
                 }
                 '*' => expression.push_str("(?-u:[^/])*"),
-                '?' => expression.push_str(ONE),
-                '[' => class(&mut chars, &mut expression).ok_or_else(|| format!("{text:?} has an unclosed ["))?,
-                '\\' => literal(chars.next().unwrap_or('\\'), &mut expression),
-                character => literal(character, &mut expression),
+                '?' => expression.push_str(ANY_CHARACTER),
+                '[' => push_class(&mut chars, &mut expression).ok_or_else(|| format!("{text:?} has an unclosed ["))?,
+                '\\' => push_literal(chars.next().unwrap_or('\\'), &mut expression),
+                character => push_literal(character, &mut expression),
             }
         }
         expression.push('$');
@@ -64,12 +64,12 @@ pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '\\'])
 }
 
-fn literal(character: char, expression: &mut String) {
+fn push_literal(character: char, expression: &mut String) {
     expression.push_str(&regex::escape(character.encode_utf8(&mut [0; 4])));
 }
 
 /// Translates `[a-z]` or `[^a-z]`, after the bracket.
-fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()> {
+fn push_class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()> {
     expression.push('[');
     if chars.next_if_eq(&'^').is_some() {
         expression.push_str("^/");
@@ -80,7 +80,7 @@ fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()>
         match chars.next()? {
             ']' if !is_empty => break,
             '-' if !is_empty && chars.peek() != Some(&']') => expression.push('-'),
-            '\\' => literal(chars.next()?, expression),
+            '\\' => push_literal(chars.next()?, expression),
             // Escape a literal hyphen and other characters that are special in a regex class.
             character if character.is_ascii_punctuation() => expression.extend(['\\', character]),
             character => expression.push(character),
@@ -104,26 +104,26 @@ pub enum Cut {
 /// Removes a matching prefix or suffix.
 pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
     let reversed = |text: &str| text.chars().rev().collect::<String>();
-    let (longest, back) = match cut {
+    let (longest, is_suffix) = match cut {
         Cut::Front { longest } => (longest, false),
         Cut::Back { longest } => (longest, true),
     };
 
-    let mut parts = shell(pattern, longest);
-    if back {
+    let mut parts = shell_to_regex(pattern, longest);
+    if is_suffix {
         // Reversing turns the shortest suffix into the first match.
         parts.reverse();
     }
 
     let expression = compile(&format!("^(?:{})", parts.concat()), pattern)?;
-    let text = if back { reversed(value) } else { value.to_owned() };
-    let rest = expression.find(&text).map_or(text.as_str(), |found| &text[found.end()..]);
-    Ok(if back { reversed(rest) } else { rest.to_owned() })
+    let text = if is_suffix { reversed(value) } else { value.to_owned() };
+    let rest = expression.find(&text).map_or(text.as_str(), |matched| &text[matched.end()..]);
+    Ok(if is_suffix { reversed(rest) } else { rest.to_owned() })
 }
 
 /// Replaces the first match or all matches.
 pub fn replace(value: &str, pattern: &str, replacement: &str, replace_all: bool) -> Result<String, String> {
-    let expression = compile(&shell(pattern, true).concat(), pattern)?;
+    let expression = compile(&shell_to_regex(pattern, true).concat(), pattern)?;
     Ok(expression.replacen(value, usize::from(!replace_all), regex::NoExpand(replacement)).into_owned())
 }
 
@@ -132,7 +132,7 @@ fn compile(expression: &str, pattern: &str) -> Result<regex::Regex, String> {
 }
 
 /// Translates a shell pattern into regex fragments.
-fn shell(pattern: &str, longest: bool) -> Vec<String> {
+fn shell_to_regex(pattern: &str, longest: bool) -> Vec<String> {
     let mut parts = Vec::new();
     let mut chars = pattern.chars();
     while let Some(character) = chars.next() {
@@ -140,8 +140,8 @@ fn shell(pattern: &str, longest: bool) -> Vec<String> {
         match character {
             '*' => part.push_str(if longest { ".*" } else { ".*?" }),
             '?' => part.push('.'),
-            '\\' => literal(chars.next().unwrap_or('\\'), &mut part),
-            character => literal(character, &mut part),
+            '\\' => push_literal(chars.next().unwrap_or('\\'), &mut part),
+            character => push_literal(character, &mut part),
         }
         parts.push(part);
     }

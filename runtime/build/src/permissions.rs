@@ -16,7 +16,7 @@ pub fn owner(text: &str, passwd: &str, group: &str) -> Result<(u32, u32), String
         Some((row.get(2)?.parse().ok()?, row.get(3).and_then(|field| field.parse().ok())))
     };
 
-    let (uid, own_group) = match user.parse::<u32>() {
+    let (uid, primary_gid) = match user.parse::<u32>() {
         Ok(uid) => (uid, uid),
         Err(_) if user.is_empty() => (0, 0),
         Err(_) => {
@@ -28,7 +28,7 @@ pub fn owner(text: &str, passwd: &str, group: &str) -> Result<(u32, u32), String
     };
 
     let gid = match group_name.map(|name| (name, name.parse::<u32>())) {
-        None => own_group,
+        None => primary_gid,
         Some((_, Ok(gid))) => gid,
         Some((name, Err(_))) => {
             let (gid, _) = find(group, name).ok_or_else(|| {
@@ -94,10 +94,10 @@ impl Mode {
     }
 
     /// Returns the new permissions of a file with `mode`.
-    pub fn apply(&self, mode: u32, directory: bool) -> u32 {
+    pub fn apply(&self, mode: u32, is_directory: bool) -> u32 {
         match self {
             Mode::Bits(bits) => *bits,
-            Mode::Changes(changes) => changes.iter().fold(mode, |mode, change| change.apply(mode, directory)),
+            Mode::Changes(changes) => changes.iter().fold(mode, |mode, change| change.apply(mode, is_directory)),
         }
     }
 }
@@ -113,24 +113,24 @@ fn class_mask(class: char) -> Option<u32> {
 }
 
 impl Change {
-    fn apply(&self, mode: u32, directory: bool) -> u32 {
-        let triple = |bits: u32| bits << 6 | bits << 3 | bits;
+    fn apply(&self, mode: u32, is_directory: bool) -> u32 {
+        let for_all_classes = |bits: u32| bits << 6 | bits << 3 | bits;
         let mut bits = 0;
         for letter in self.letters.chars() {
             bits |= match letter {
-                'r' => triple(4) & self.mask,
-                'w' => triple(2) & self.mask,
-                'x' => triple(1) & self.mask,
-                'X' if directory || mode & 0o111 != 0 => triple(1) & self.mask,
+                'r' => for_all_classes(4) & self.mask,
+                'w' => for_all_classes(2) & self.mask,
+                'x' => for_all_classes(1) & self.mask,
+                'X' if is_directory || mode & 0o111 != 0 => for_all_classes(1) & self.mask,
                 's' => {
                     let set_uid = if self.mask & 0o700 != 0 { 0o4000 } else { 0 };
                     let set_gid = if self.mask & 0o070 != 0 { 0o2000 } else { 0 };
                     set_uid | set_gid
                 }
                 't' => 0o1000,
-                'u' => triple(mode >> 6 & 7) & self.mask,
-                'g' => triple(mode >> 3 & 7) & self.mask,
-                'o' => triple(mode & 7) & self.mask,
+                'u' => for_all_classes(mode >> 6 & 7) & self.mask,
+                'g' => for_all_classes(mode >> 3 & 7) & self.mask,
+                'o' => for_all_classes(mode & 7) & self.mask,
                 _ => 0,
             };
         }

@@ -39,9 +39,9 @@ pub struct CopyTarget<'a> {
 /// # Errors
 /// Fails on a file-directory conflict, if a file changed after selection, or if the disk is full.
 pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>) -> Result<()> {
-    let mut copier = Copier { tree, target, parent: None, names: BTreeMap::new() };
-    let top = clean(Path::new(target.path));
-    let is_into_directory = target.path.ends_with('/') || copier.is_directory(&top);
+    let mut copier = Copier { tree, target, parent: None, hard_links: BTreeMap::new() };
+    let target_path = clean(Path::new(target.path));
+    let is_into_directory = target.path.ends_with('/') || copier.is_directory(&target_path);
     if sources.len() > 1 && !is_into_directory && sources.iter().any(|source| !source.is_directory) {
         let path = target.path;
         return Err(Error::new(format!(
@@ -52,9 +52,9 @@ pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>)
 
     for source in sources {
         let base = match (source.is_directory, is_into_directory) {
-            (true, _) => top.join(&source.parents),
-            (false, true) => top.join(&source.parents).join(&source.name),
-            (false, false) => top.clone(),
+            (true, _) => target_path.join(&source.parents),
+            (false, true) => target_path.join(&source.parents).join(&source.name),
+            (false, false) => target_path.clone(),
         };
         if source.is_directory {
             copier.directory(&base).map_err(Error::io("make", &base))?;
@@ -87,7 +87,7 @@ struct Copier<'a> {
     /// The most recent parent directory, cached because files arrive in directory order.
     parent: Option<(PathBuf, OwnedFd)>,
     /// The first path of each hard-linked file.
-    names: BTreeMap<(u64, u64), PathBuf>,
+    hard_links: BTreeMap<(u64, u64), PathBuf>,
 }
 
 impl Copier<'_> {
@@ -96,8 +96,8 @@ impl Copier<'_> {
     }
 
     fn directory(&mut self, path: &Path) -> io::Result<&OwnedFd> {
-        let known = self.parent.take().filter(|(have, _)| have == path);
-        let entry = match known {
+        let cached = self.parent.take().filter(|(cached_path, _)| cached_path == path);
+        let entry = match cached {
             Some(entry) => entry,
             None => (path.to_owned(), open_or_create_dir(self.target.root, path, self.target.owner.unwrap_or((0, 0)))?),
         };
@@ -112,14 +112,20 @@ impl Copier<'_> {
 
         let tree = self.tree;
         let target = self.target;
-        let first = entry.shared.and_then(|shared| self.names.get(&shared)).cloned();
+        let link_target = entry.shared.and_then(|inode| self.hard_links.get(&inode)).cloned();
         let parent = self.directory(path.parent().unwrap_or(Path::new("")))?;
-        clear(parent, name.as_ref())?;
+        remove_existing(parent, name.as_ref())?;
 
-        if let Some(first) = first {
-            let above = first.parent().unwrap_or(Path::new(""));
-            let above = open_in_root(target.root.as_raw_fd(), above, OFlag::O_PATH)?;
-            return Ok(linkat(&above, first.file_name().unwrap_or_default(), parent, name, LinkatFlags::empty())?);
+        if let Some(link_target) = link_target {
+            let link_dir = link_target.parent().unwrap_or(Path::new(""));
+            let link_dir = open_in_root(target.root.as_raw_fd(), link_dir, OFlag::O_PATH)?;
+            return Ok(linkat(
+                &link_dir,
+                link_target.file_name().unwrap_or_default(),
+                parent,
+                name,
+                LinkatFlags::empty(),
+            )?);
         }
 
         let mut attributes = Vec::new();
@@ -136,8 +142,8 @@ impl Copier<'_> {
         if entry.kind == Kind::Directory {
             self.parent = None;
         }
-        if let Some(shared) = entry.shared {
-            self.names.insert(shared, path.to_owned());
+        if let Some(inode) = entry.shared {
+            self.hard_links.insert(inode, path.to_owned());
         }
         Ok(())
     }
@@ -150,9 +156,9 @@ fn open_or_create_dir(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io
     let mut existing = path;
     let mut dir = loop {
         match (open(existing), existing.parent().zip(existing.file_name())) {
-            (Err(error), Some((above, name))) if error.kind() == io::ErrorKind::NotFound => {
+            (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound => {
                 missing.push((existing, name));
-                existing = above;
+                existing = parent;
             }
             (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
                 return Err(io::Error::new(error.kind(), "a file is where a directory is needed"));
@@ -178,7 +184,7 @@ fn open_or_create_dir(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io
 }
 
 /// Removes the file that a new one replaces.
-fn clear(parent: &OwnedFd, name: &Path) -> io::Result<()> {
+fn remove_existing(parent: &OwnedFd, name: &Path) -> io::Result<()> {
     match fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
         Err(nix::Error::ENOENT) => Ok(()),
         Err(error) => Err(error.into()),

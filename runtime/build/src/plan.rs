@@ -76,9 +76,9 @@ impl BuildPlan {
         })?;
         let target = match target {
             None => last,
-            Some(name) => plan.find(name, last + 1).ok_or_else(|| plan.no_target(name))?,
+            Some(name) => plan.find(name, last + 1).ok_or_else(|| plan.unknown_target_error(name))?,
         };
-        plan.needed = plan.needs(target)?;
+        plan.needed = plan.needed_stages(target)?;
         Ok(plan)
     }
 
@@ -102,7 +102,11 @@ impl BuildPlan {
         named.or_else(|| name.parse().ok().filter(|number| *number < end))
     }
 
-    fn no_target(&self, name: &str) -> Error {
+    fn is_stage_reference(&self, name: &str) -> bool {
+        self.find(name, self.stages.len()).is_some() || name.parse::<u32>().is_ok()
+    }
+
+    fn unknown_target_error(&self, name: &str) -> Error {
         let names: Vec<&str> = self.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
         let available = if names.is_empty() {
             "its stages have no names".into()
@@ -112,7 +116,7 @@ impl BuildPlan {
         Error::new(format!("the Dockerfile has no stage {name:?} to build; {available}"))
     }
 
-    fn needs(&self, target: usize) -> Result<Vec<usize>> {
+    fn needed_stages(&self, target: usize) -> Result<Vec<usize>> {
         let mut needed = BTreeSet::new();
         let mut pending = vec![target];
         while let Some(stage) = pending.pop() {
@@ -132,9 +136,7 @@ impl BuildPlan {
 
                     let earlier = self.find(name, stage);
                     // Pulling an image of that name instead would put a stranger's files into the build.
-                    if earlier.is_none()
-                        && (self.find(name, self.stages.len()).is_some() || name.parse::<u32>().is_ok())
-                    {
+                    if earlier.is_none() && self.is_stage_reference(name) {
                         let message = format!("the stage {name} must be defined before the stage that reads from it");
                         return Err(Error::new(message).at(&instruction.place));
                     }

@@ -74,7 +74,7 @@ impl PreparedMounts {
     pub fn new(inputs: &Inputs<'_>, step: &RunStep, mounts: &[(Mount, Option<Origin>)]) -> Result<PreparedMounts> {
         let mut prepared = PreparedMounts::default();
         for path in HOST_FILES {
-            prepared.host_file(inputs, path)?;
+            prepared.bind_host_file(inputs, path)?;
         }
 
         if let Some(script) = &step.script {
@@ -108,7 +108,7 @@ impl PreparedMounts {
     }
 
     /// Mounts a copy of a host file, because some programs write to it.
-    fn host_file(&mut self, inputs: &Inputs<'_>, path: &str) -> Result<()> {
+    fn bind_host_file(&mut self, inputs: &Inputs<'_>, path: &str) -> Result<()> {
         let copy = inputs.scratch.path().join(path.rsplit('/').next().unwrap_or_default());
         let Ok(content) = fs::read(path) else { return Ok(()) };
         let extra = if path == "/etc/hosts" { inputs.extra_hosts } else { "" };
@@ -117,22 +117,22 @@ impl PreparedMounts {
         Ok(())
     }
 
-    fn bind(&mut self, source: PathBuf, target: &str, read_only: bool, make: EntryKind) {
+    fn bind(&mut self, source: PathBuf, target: &str, read_only: bool, kind: EntryKind) {
         self.mounts.push(spec::Mount { source, target: target.to_owned(), read_only, ..spec::Mount::default() });
-        self.points.push((target.to_owned(), make));
+        self.points.push((target.to_owned(), kind));
     }
 
     fn add(&mut self, inputs: &Inputs<'_>, number: usize, mount: &Mount, origin: Option<&Origin>) -> Result<()> {
         let scratch = inputs.scratch.path().join(format!("mount-{number}"));
         match mount {
             Mount::Bind { source, target, write, .. } => match origin {
-                Some(Origin::Layers(layers)) => self.of_layers(inputs.store, layers, source, target, !write),
-                Some(Origin::Context(sources)) => self.of_context(inputs.context, sources, scratch, target, !write),
+                Some(Origin::Layers(layers)) => self.bind_layers(inputs.store, layers, source, target, !write),
+                Some(Origin::Context(sources)) => self.bind_context(inputs.context, sources, scratch, target, !write),
                 None => Err(Error::new(format!("the source of the mount {target} is unknown"))),
             },
             Mount::Cache { id, target, read_only, sharing, mode, owner } => {
                 let name: String = skiff_runtime::image::Digest::of(id.as_bytes()).hex().to_owned();
-                let (dir, lock) = cache(&inputs.caches.join(name), *sharing, *mode, *owner)?;
+                let (dir, lock) = lock_cache(&inputs.caches.join(name), *sharing, *mode, *owner)?;
                 self._locks.push(lock);
                 self.bind(dir, target, *read_only, EntryKind::Dir);
                 Ok(())
@@ -167,7 +167,7 @@ impl PreparedMounts {
     }
 
     /// Mounts an image's layers. Writes go to a temporary layer.
-    fn of_layers(
+    fn bind_layers(
         &mut self,
         store: &ImageStore,
         layers: &[LayerRecord],
@@ -197,7 +197,7 @@ impl PreparedMounts {
     }
 
     /// Mounts a copy of the context's unignored files, so that the context cannot be modified.
-    fn of_context(
+    fn bind_context(
         &mut self,
         context: &BuildContext,
         sources: &[Source],
@@ -227,7 +227,7 @@ fn write(path: &Path, content: &[u8], mode: u32, (uid, gid): (u32, u32)) -> io::
 }
 
 /// Opens a persistent cache directory and takes its lock.
-fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(PathBuf, File)> {
+fn lock_cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(PathBuf, File)> {
     let open = |name: String| -> io::Result<(PathBuf, File)> {
         let path = dir.join(name);
         if !path.exists() {
@@ -239,7 +239,7 @@ fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(
         Ok((path, lock))
     };
 
-    let take = || -> io::Result<(PathBuf, File)> {
+    let acquire = || -> io::Result<(PathBuf, File)> {
         match sharing {
             Sharing::Shared => open("shared".into()).and_then(|(path, lock)| lock.lock_shared().map(|()| (path, lock))),
             Sharing::Locked => open("shared".into()).and_then(|(path, lock)| lock.lock().map(|()| (path, lock))),
@@ -257,7 +257,7 @@ fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(
         }
     };
 
-    let (path, lock) = take().map_err(Error::io("open the cache", dir))?;
+    let (path, lock) = acquire().map_err(Error::io("open the cache", dir))?;
     // Mark the cache as used so that it is not pruned.
     lock.set_modified(SystemTime::now()).map_err(Error::io("open the cache", dir))?;
     Ok((path, lock))

@@ -25,7 +25,7 @@ const LINE_BYTES_MAX: usize = 16 << 10;
 /// The container's name in its pod.
 const CONTAINER: &str = "step";
 
-/// Runs a step on the layers `below`. Returns the resulting layer, if anything changed.
+/// Runs a step on `base_layers`. Returns the resulting layer, if anything changed.
 ///
 /// # Errors
 /// Fails if the program cannot start or exits unsuccessfully; the error includes the exit code.
@@ -33,15 +33,15 @@ pub async fn run(
     runtime: &Runtime,
     step: &RunStep,
     prepared: &PreparedMounts,
-    below: &[LayerRecord],
-    newest: Option<i64>,
+    base_layers: &[LayerRecord],
+    source_date_epoch: Option<i64>,
     progress: &dyn Progress,
 ) -> Result<Option<LayerRecord>> {
     let store = runtime.images();
-    let points = store.scratch()?;
+    let scratch = store.scratch()?;
     // Mount points are created in an intermediate layer, so that they are not part of the step's diff.
-    let top = with_points(store, &points, &store.names(below), &prepared.points)?;
-    let layers = [vec![top], store.names(below)].concat();
+    let mount_point_layer = create_mount_point_layer(store, &scratch, &store.names(base_layers), &prepared.points)?;
+    let layers = [vec![mount_point_layer], store.names(base_layers)].concat();
 
     let pod = PodSpec {
         id: "build".into(),
@@ -54,9 +54,11 @@ pub async fn run(
     };
     let pod = runtime.create_pod(pod).await?;
 
-    let outcome = in_pod(&pod, step, prepared, layers, progress).await;
-    let layer = match outcome.and_then(|(state, hold)| check_exit(&state).map(|()| hold)) {
-        Ok(_hold) => block_in_place(|| layer::commit(store, &pod.upper_dir(CONTAINER), below, newest)),
+    let outcome = run_in_pod(&pod, step, prepared, layers, progress).await;
+    let layer = match outcome.and_then(|(state, guard)| check_exit(&state).map(|()| guard)) {
+        Ok(_guard) => {
+            block_in_place(|| layer::commit(store, &pod.upper_dir(CONTAINER), base_layers, source_date_epoch))
+        }
         Err(error) => Err(error),
     };
 
@@ -66,24 +68,24 @@ pub async fn run(
     Ok(layer)
 }
 
-async fn in_pod(
+async fn run_in_pod(
     pod: &Pod,
     step: &RunStep,
     prepared: &PreparedMounts,
     layers: Vec<String>,
     progress: &dyn Progress,
 ) -> Result<(ContainerState, PodGuard)> {
-    // The hold kills the step if this process exits for any reason.
-    let hold = pod.hold().await?;
+    // The guard kills the step if this process exits for any reason.
+    let guard = pod.hold().await?;
     prepared.write_secrets(pod)?;
-    let mut attached = pod.start_attached(container(step, prepared, layers)).await?;
-    let out = attached.io.stdout.take();
-    let errors = attached.io.stderr.take();
-    tokio::join!(lines(out, progress), lines(errors, progress));
-    Ok((pod.wait_exit(CONTAINER).await?, hold))
+    let mut attached = pod.start_attached(container_spec(step, prepared, layers)).await?;
+    let stdout = attached.io.stdout.take();
+    let stderr = attached.io.stderr.take();
+    tokio::join!(report_output(stdout, progress), report_output(stderr, progress));
+    Ok((pod.wait_exit(CONTAINER).await?, guard))
 }
 
-fn container(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>) -> ContainerSpec {
+fn container_spec(step: &RunStep, prepared: &PreparedMounts, layers: Vec<String>) -> ContainerSpec {
     let mut args = step.args.clone();
     args.extend(step.script.as_ref().map(|_| SCRIPT.to_owned()));
     ContainerSpec {
@@ -112,21 +114,21 @@ fn check_exit(state: &ContainerState) -> Result<()> {
 }
 
 /// Reports output line by line until EOF.
-async fn lines(from: Option<impl AsyncRead + Unpin>, progress: &dyn Progress) {
-    let Some(mut from) = from else { return };
+async fn report_output(output: Option<impl AsyncRead + Unpin>, progress: &dyn Progress) {
+    let Some(mut output) = output else { return };
     let mut pending = Vec::new();
     let mut buffer = vec![0; LINE_BYTES_MAX];
-    while let Ok(count) = from.read(&mut buffer).await
+    while let Ok(count) = output.read(&mut buffer).await
         && count > 0
     {
         pending.extend_from_slice(&buffer[..count]);
 
-        let mut begin = 0;
-        while let Some(length) = pending[begin..].iter().position(|byte| *byte == b'\n') {
-            progress.report(BuildEvent::Output(&pending[begin..begin + length]));
-            begin += length + 1;
+        let mut start = 0;
+        while let Some(length) = pending[start..].iter().position(|byte| *byte == b'\n') {
+            progress.report(BuildEvent::Output(&pending[start..start + length]));
+            start += length + 1;
         }
-        pending.drain(..begin);
+        pending.drain(..start);
 
         if pending.len() >= LINE_BYTES_MAX {
             progress.report(BuildEvent::Output(&std::mem::take(&mut pending)));
@@ -139,16 +141,16 @@ async fn lines(from: Option<impl AsyncRead + Unpin>, progress: &dyn Progress) {
 }
 
 /// Creates a layer with the mount points that the image lacks, and returns its name.
-fn with_points(
+fn create_mount_point_layer(
     store: &ImageStore,
     scratch: &ScratchDir,
-    below: &[String],
+    base_layers: &[String],
     points: &[(String, EntryKind)],
 ) -> Result<String> {
-    let kernel = ["/dev", "/proc", "/sys"].map(|path| (path.to_owned(), EntryKind::Dir));
-    store.with_mounted(below, Some(scratch.path()), |root| {
-        kernel.iter().chain(points).try_for_each(|(path, make)| {
-            point(root, Path::new(path), *make)
+    let kernel_mounts = ["/dev", "/proc", "/sys"].map(|path| (path.to_owned(), EntryKind::Dir));
+    store.with_mounted(base_layers, Some(scratch.path()), |root| {
+        kernel_mounts.iter().chain(points).try_for_each(|(path, kind)| {
+            create_mount_point(root, Path::new(path), *kind)
                 .map_err(|error| Error::new(format!("create the mount point {path} in the image: {error}")))
         })
     })??;
@@ -156,17 +158,19 @@ fn with_points(
 }
 
 /// Creates a mount point, preserving its parent's modification time.
-fn point(root: &OwnedFd, path: &Path, make: EntryKind) -> std::io::Result<()> {
+fn create_mount_point(root: &OwnedFd, path: &Path, kind: EntryKind) -> std::io::Result<()> {
     let open = |path: &Path| open_in_root(root.as_raw_fd(), path.strip_prefix("/").unwrap_or(path), OFlag::O_PATH);
     if open(path).is_ok() {
         return Ok(());
     }
-    let above = path.ancestors().skip(1).find_map(|above| open(above).ok());
-    let Some(above) = above else { return create_in_root(root.as_raw_fd(), path, make).map(drop) };
-    let stat = fstat(&above)?;
-    create_in_root(root.as_raw_fd(), path, make)?;
+
+    let ancestor = path.ancestors().skip(1).find_map(|ancestor| open(ancestor).ok());
+    let Some(ancestor) = ancestor else { return create_in_root(root.as_raw_fd(), path, kind).map(drop) };
+
+    let stat = fstat(&ancestor)?;
+    create_in_root(root.as_raw_fd(), path, kind)?;
     let time = TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
-    Ok(utimensat(nix::fcntl::AT_FDCWD, fd_path(&above).as_str(), &time, &time, UtimensatFlags::FollowSymlink)?)
+    Ok(utimensat(nix::fcntl::AT_FDCWD, fd_path(&ancestor).as_str(), &time, &time, UtimensatFlags::FollowSymlink)?)
 }
 
 #[cfg(test)]
@@ -182,7 +186,7 @@ mod tests {
                 BuildEvent::Output(line) => reported.lock().push(line.len()),
                 other => panic!("{other:?}"),
             };
-            lines(Some(&text[..]), &tell).await;
+            report_output(Some(&text[..]), &tell).await;
             assert_eq!(*reported.lock(), expect);
         };
         check(b"a\n\nbcd\nef".to_vec(), &[1, 0, 3, 2]).await;

@@ -85,7 +85,7 @@ impl StageState {
     /// # Errors
     /// Fails, with the line, if its arguments are invalid.
     pub fn apply(&mut self, instruction: &Instruction, arguments: &Arguments) -> Result<Work> {
-        self.act(&instruction.kind, arguments).map_err(|message| Error::new(message).at(&instruction.place))
+        self.interpret(&instruction.kind, arguments).map_err(|message| Error::new(message).at(&instruction.place))
     }
 
     /// Records a completed instruction and its layer.
@@ -119,7 +119,7 @@ impl StageState {
         let value = |name: &str| self.value(name);
         let mut expander = Expander::new(arguments.escape, &value);
         let words = texts.into_iter().map(|text| expander.word(text)).collect::<StateResult<Vec<_>>>()?;
-        self.count(words.iter().map(String::len).sum())?;
+        self.charge_text_bytes(words.iter().map(String::len).sum())?;
         Ok(words)
     }
 
@@ -132,7 +132,7 @@ impl StageState {
         Ok(text.map(|text| self.expand_one(arguments, text)).transpose()?.filter(|text| !text.is_empty()))
     }
 
-    fn count(&mut self, bytes: usize) -> StateResult<()> {
+    fn charge_text_bytes(&mut self, bytes: usize) -> StateResult<()> {
         self.text_bytes += bytes;
         if self.text_bytes > TEXT_BYTES_MAX {
             return Err(format!("the instructions of this stage expand to more than {TEXT_BYTES_MAX} bytes of text"));
@@ -145,7 +145,7 @@ impl StageState {
         Ok(words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
     }
 
-    fn act(&mut self, kind: &Kind, arguments: &Arguments) -> StateResult<Work> {
+    fn interpret(&mut self, kind: &Kind, arguments: &Arguments) -> StateResult<Work> {
         match kind {
             Kind::From { .. } => return Err("FROM starts another stage".into()),
             Kind::Arg(list) => self.declare(list, arguments)?,
@@ -172,7 +172,7 @@ impl StageState {
             Kind::Shell(words) => self.configuration.config.shell.clone_from(words),
             Kind::User(user) => self.configuration.config.user = self.expand_one(arguments, user)?,
             Kind::StopSignal(signal) => {
-                self.configuration.config.stop_signal = signal_of(self.expand_one(arguments, signal)?)?
+                self.configuration.config.stop_signal = validate_signal(self.expand_one(arguments, signal)?)?
             }
             Kind::Maintainer(name) => self.configuration.author.clone_from(name),
             Kind::Expose(ports) => self.expose(arguments, ports)?,
@@ -199,7 +199,7 @@ impl StageState {
     fn declare(&mut self, list: &[(String, Option<String>)], arguments: &Arguments) -> StateResult<()> {
         for (name, default) in list {
             if let Some(value) = arguments.value(name, default.as_deref(), &|name| self.value(name))? {
-                self.count(value.len())?;
+                self.charge_text_bytes(value.len())?;
                 self.arguments.insert(name.clone(), value);
             }
         }
@@ -331,20 +331,23 @@ impl StageState {
         documents: &[HereDocument],
         escape: char,
     ) -> (Vec<String>, Option<HereDocument>) {
-        let is_alone = documents.len() == 1 && split(line, escape).len() == 1;
-        if is_alone && documents[0].text.starts_with("#!") {
+        let is_script = documents.len() == 1 && split(line, escape).len() == 1;
+        if is_script && documents[0].text.starts_with("#!") {
             return (Vec::new(), Some(documents[0].clone()));
         }
-        let ends = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
-        let joined =
-            if is_alone { documents[0].text.clone() } else { std::iter::once(line.to_owned()).chain(ends).collect() };
+        let bodies = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
+        let joined = if is_script {
+            documents[0].text.clone()
+        } else {
+            std::iter::once(line.to_owned()).chain(bodies).collect()
+        };
         (self.program(&Command::Shell(joined)), None)
     }
 }
 
-fn signal_of(text: String) -> StateResult<String> {
-    let fits = signal_number(&text).is_some();
-    if fits { Ok(text) } else { Err(format!("{text:?} is not a signal such as SIGQUIT or 3")) }
+fn validate_signal(text: String) -> StateResult<String> {
+    let is_valid = signal_number(&text).is_some();
+    if is_valid { Ok(text) } else { Err(format!("{text:?} is not a signal such as SIGQUIT or 3")) }
 }
 
 fn health(check: &Healthcheck) -> Health {

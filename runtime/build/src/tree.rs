@@ -87,58 +87,58 @@ impl SourceTree<'_> {
     /// Fails if the path is missing or unreadable.
     pub fn find(&self, text: &str, filter: &Filter<'_>) -> Result<Vec<Source>> {
         // With `/./`, only the parent directories after it are preserved.
-        let pivot = if filter.parents { text.find("/./").map_or(0, |at| at + 3) } else { 0 };
-        let before = clean(Path::new(&text[..pivot]));
-        let after = clean(Path::new(&text[pivot..]));
-        let joined = before.join(&after);
+        let pivot = if filter.parents { text.find("/./").map_or(0, |offset| offset + 3) } else { 0 };
+        let base = clean(Path::new(&text[..pivot]));
+        let rest = clean(Path::new(&text[pivot..]));
+        let joined = base.join(&rest);
 
         let paths = match joined.to_str().filter(|joined| is_pattern(joined)) {
             Some(pattern) => self.matches(pattern, filter.parents)?,
             None => vec![joined],
         };
 
-        let sources = paths.iter().map(|path| self.source(path, &before, filter)).collect::<Result<Vec<_>>>()?;
+        let sources = paths.iter().map(|path| self.source(path, &base, filter)).collect::<Result<Vec<_>>>()?;
         Ok(sources.into_iter().flatten().collect())
     }
 
-    fn source(&self, path: &Path, before: &Path, filter: &Filter<'_>) -> Result<Option<Source>> {
+    fn source(&self, path: &Path, base: &Path, filter: &Filter<'_>) -> Result<Option<Source>> {
         let name = path.file_name().unwrap_or_default().to_owned();
-        let real = self.real(path)?;
-        let metadata = self.metadata(&real).map_err(Error::io("read", path))?;
+        let resolved = self.resolve(path)?;
+        let metadata = self.metadata(&resolved).map_err(Error::io("read", path))?;
 
-        let above = path.strip_prefix(before).ok().and_then(Path::parent).unwrap_or(Path::new(""));
+        let parent = path.strip_prefix(base).ok().and_then(Path::parent).unwrap_or(Path::new(""));
         let is_directory = metadata.is_dir();
-        let mut parents = if filter.parents { above.to_owned() } else { PathBuf::new() };
+        let mut parents = if filter.parents { parent.to_owned() } else { PathBuf::new() };
         if filter.parents && is_directory {
             parents.push(&name);
         }
 
         let entries = if is_directory {
-            self.walk(&real, filter.exclude)?
+            self.walk(&resolved, filter.exclude)?
         } else if filter.exclude.is_some_and(|exclude| exclude.ignores(Path::new(&name))) {
             return Ok(None);
         } else {
-            self.entry(real, PathBuf::new(), &metadata)?.into_iter().collect()
+            self.entry(resolved, PathBuf::new(), &metadata)?.into_iter().collect()
         };
 
         Ok(Some(Source { name, parents, is_directory, entries }))
     }
 
     /// Resolves symlinks in `path`. An ignored file counts as missing under any name.
-    fn real(&self, path: &Path) -> Result<PathBuf> {
-        let absent = |suffix: &str| Error::new(format!("there is no {}{suffix}", sanitize(&path.to_string_lossy())));
+    fn resolve(&self, path: &Path) -> Result<PathBuf> {
+        let not_found = |suffix: &str| Error::new(format!("there is no {}{suffix}", sanitize(&path.to_string_lossy())));
         let open = open_in_root(self.root.as_raw_fd(), path, OFlag::O_PATH);
         let fd = open.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => absent(" to copy"),
+            io::ErrorKind::NotFound => not_found(" to copy"),
             _ => Error::io("read", path)(error),
         })?;
 
         let host_path = |fd: &OwnedFd| fs::read_link(fd_path(fd)).map_err(Error::io("read", path));
-        let real = host_path(&fd)?.strip_prefix(host_path(self.root)?).map_err(|_| absent(" any more"))?.to_owned();
+        let real = host_path(&fd)?.strip_prefix(host_path(self.root)?).map_err(|_| not_found(" any more"))?.to_owned();
 
         let is_directory = fs::metadata(fd_path(&fd)).is_ok_and(|metadata| metadata.is_dir());
         if self.ignore.ignores(&real) && !(is_directory && self.ignore.has_exceptions()) {
-            return Err(absent(": .dockerignore leaves it out"));
+            return Err(not_found(": .dockerignore leaves it out"));
         }
         Ok(real)
     }
@@ -148,14 +148,14 @@ impl SourceTree<'_> {
     }
 
     /// Lists everything under a directory that is not ignored.
-    fn walk(&self, top: &Path, exclude: Option<&DockerIgnore>) -> Result<Vec<Entry>> {
+    fn walk(&self, root: &Path, exclude: Option<&DockerIgnore>) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut pending = vec![top.to_owned()];
+        let mut pending = vec![root.to_owned()];
         while let Some(dir) = pending.pop() {
-            let mut below = Vec::new();
+            let mut subdirectories = Vec::new();
             for (name, metadata) in self.list(&dir)? {
                 let path = dir.join(name);
-                let relative = path.strip_prefix(top).unwrap_or(&path).to_owned();
+                let relative = path.strip_prefix(root).unwrap_or(&path).to_owned();
 
                 // An exception may re-include files in an ignored directory.
                 let is_ignored = self.ignore.ignores(&path);
@@ -164,13 +164,13 @@ impl SourceTree<'_> {
                     && (!is_excluded || exclude.is_some_and(DockerIgnore::has_exceptions));
 
                 if metadata.is_dir() && may_descend {
-                    below.push(path.clone());
+                    subdirectories.push(path.clone());
                 }
                 if !is_ignored && !is_excluded {
                     entries.extend(self.entry(path, relative, &metadata)?);
                 }
             }
-            pending.extend(below);
+            pending.extend(subdirectories);
         }
 
         entries.sort_by(|left, right| left.below.cmp(&right.below));
@@ -195,8 +195,9 @@ impl SourceTree<'_> {
         let kind = if kind.is_dir() {
             Kind::Directory
         } else if kind.is_file() {
-            let known = |digests: &DigestCache| digests.get(metadata).map_or_else(|| self.digest(digests, &path), Ok);
-            Kind::File(self.digests.map(known).transpose()?)
+            let digest_of =
+                |digests: &DigestCache| digests.get(metadata).map_or_else(|| self.digest(digests, &path), Ok);
+            Kind::File(self.digests.map(digest_of).transpose()?)
         } else if kind.is_symlink() {
             let parent = path.parent().unwrap_or(Path::new(""));
             let parent =
@@ -247,40 +248,41 @@ impl SourceTree<'_> {
         read().map_err(Error::io("read", path))
     }
 
-    /// Lists the paths that match a pattern, in name order. With `deep`, `**` matches any number of directories.
-    fn matches(&self, pattern: &str, deep: bool) -> Result<Vec<PathBuf>> {
-        let fixed: PathBuf =
+    /// Lists the paths that match a pattern, in name order. With `is_recursive`, `**` matches any number of
+    /// directories.
+    fn matches(&self, pattern: &str, is_recursive: bool) -> Result<Vec<PathBuf>> {
+        let literal_prefix: PathBuf =
             Path::new(pattern).iter().take_while(|part| !part.to_str().is_some_and(is_pattern)).collect();
-        let matcher = PathPattern::new(pattern, deep).map_err(Error::new)?;
+        let matcher = PathPattern::new(pattern, is_recursive).map_err(Error::new)?;
         let levels = Path::new(pattern).iter().count();
-        let endless = deep && pattern.contains("**");
+        let is_unbounded = is_recursive && pattern.contains("**");
 
-        let mut found = Vec::new();
-        let mut pending = vec![fixed];
+        let mut matched = Vec::new();
+        let mut pending = vec![literal_prefix];
         while let Some(dir) = pending.pop() {
-            let listed = match self.metadata(&dir) {
+            let children = match self.metadata(&dir) {
                 Ok(metadata) if metadata.is_dir() => self.list(&dir)?,
                 // A pattern may match nothing.
                 _ => continue,
             };
-            for (name, metadata) in listed {
+            for (name, metadata) in children {
                 let path = dir.join(name);
-                let ignored = self.ignore.ignores(&path);
-                if !ignored && matcher.matches(path.as_os_str().as_bytes()) {
-                    found.push(path);
+                let is_ignored = self.ignore.ignores(&path);
+                if !is_ignored && matcher.matches(path.as_os_str().as_bytes()) {
+                    matched.push(path);
                     continue;
                 }
                 // Follow symlinks only with a depth limit, because they may form cycles.
-                let deeper =
-                    if endless { metadata.is_dir() } else { !metadata.is_file() && path.iter().count() < levels };
-                if deeper && (!ignored || self.ignore.has_exceptions()) {
+                let should_descend =
+                    if is_unbounded { metadata.is_dir() } else { !metadata.is_file() && path.iter().count() < levels };
+                if should_descend && (!is_ignored || self.ignore.has_exceptions()) {
                     pending.push(path);
                 }
             }
         }
 
-        found.sort();
-        Ok(found)
+        matched.sort();
+        Ok(matched)
     }
 }
 

@@ -28,7 +28,7 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Attributes> {
         }
     })?;
 
-    let mut found = Attributes::new();
+    let mut attributes = Attributes::new();
     for name in names.split_inclusive(|byte| *byte == 0).filter_map(|name| CStr::from_bytes_with_nul(name).ok()) {
         let text = name.to_string_lossy();
         if text != "security.capability" && !text.starts_with("user.") {
@@ -45,11 +45,11 @@ pub fn read(path: &Path, follow: bool) -> io::Result<Attributes> {
                 }
             }
         })?;
-        found.push((text.into_owned(), value));
+        attributes.push((text.into_owned(), value));
     }
 
-    found.sort();
-    Ok(found)
+    attributes.sort();
+    Ok(attributes)
 }
 
 /// Sets an attribute without following symlinks.
@@ -93,10 +93,10 @@ pub fn clear_opaque(path: &Path) -> io::Result<()> {
 fn read_buffer(call: impl Fn(*mut u8, usize) -> isize) -> io::Result<Vec<u8>> {
     let mut buffer = [0u8; 256];
     let mut count = call(buffer.as_mut_ptr(), buffer.len());
-    let mut long = Vec::new();
+    let mut large_buffer = Vec::new();
     if count < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ERANGE) {
-        long = vec![0; BYTES_MAX];
-        count = call(long.as_mut_ptr(), long.len());
+        large_buffer = vec![0; BYTES_MAX];
+        count = call(large_buffer.as_mut_ptr(), large_buffer.len());
     }
 
     let Ok(count) = usize::try_from(count) else {
@@ -106,6 +106,6 @@ fn read_buffer(call: impl Fn(*mut u8, usize) -> isize) -> io::Result<Vec<u8>> {
         };
     };
 
-    let data = if long.is_empty() { &buffer[..] } else { &long[..] };
+    let data = if large_buffer.is_empty() { &buffer[..] } else { &large_buffer[..] };
     Ok(data[..count].to_vec())
 }

@@ -103,7 +103,7 @@ pub struct Healthcheck {
 }
 
 /// All instruction names, for error messages.
-const KNOWN: &str = "ADD, ARG, CMD, COPY, ENTRYPOINT, ENV, EXPOSE, FROM, HEALTHCHECK, LABEL, MAINTAINER, ONBUILD, RUN, SHELL, STOPSIGNAL, USER, VOLUME, WORKDIR";
+const INSTRUCTION_NAMES: &str = "ADD, ARG, CMD, COPY, ENTRYPOINT, ENV, EXPOSE, FROM, HEALTHCHECK, LABEL, MAINTAINER, ONBUILD, RUN, SHELL, STOPSIGNAL, USER, VOLUME, WORKDIR";
 
 /// Parses one logical line.
 pub fn read(line: Line, escape: char) -> Result<Instruction> {
@@ -118,7 +118,7 @@ type ParseResult<T> = std::result::Result<T, String>;
 fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Kind> {
     let (word, rest) = first(text);
     let name = word.to_ascii_uppercase();
-    if rest.is_empty() && KNOWN.split(", ").any(|known| known == name) {
+    if rest.is_empty() && INSTRUCTION_NAMES.split(", ").any(|keyword| keyword == name) {
         return Err(format!("{name} needs at least one argument"));
     }
 
@@ -126,8 +126,8 @@ fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<K
     match name.as_str() {
         "FROM" => from(rest, escape),
         "ARG" => split(rest, escape).into_iter().map(argument).collect::<ParseResult<_>>().map(Kind::Arg),
-        "ENV" => pairs(&name, rest, escape).map(Kind::Env),
-        "LABEL" => pairs(&name, rest, escape).map(Kind::Label),
+        "ENV" => parse_pairs(&name, rest, escape).map(Kind::Env),
+        "LABEL" => parse_pairs(&name, rest, escape).map(Kind::Label),
         "RUN" => run(rest, documents, escape).map(Kind::Run),
         "COPY" | "ADD" => copy(rest, documents, escape, name == "ADD").map(Kind::Copy),
         "CMD" => command(rest).map(Kind::Cmd),
@@ -142,9 +142,9 @@ fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<K
         "MAINTAINER" => verbatim().map(Kind::Maintainer),
         "EXPOSE" => Ok(Kind::Expose(split(rest, escape))),
         "VOLUME" => json(rest).unwrap_or_else(|| Ok(split(rest, escape))).map(Kind::Volume),
-        "HEALTHCHECK" => healthcheck(rest, escape).map(Kind::Healthcheck),
-        "ONBUILD" => trigger(rest, documents, escape),
-        _ => Err(format!("there is no instruction {word}; there are {KNOWN}")),
+        "HEALTHCHECK" => parse_healthcheck(rest, escape).map(Kind::Healthcheck),
+        "ONBUILD" => parse_trigger(rest, documents, escape),
+        _ => Err(format!("there is no instruction {word}; there are {INSTRUCTION_NAMES}")),
     }
 }
 
@@ -154,7 +154,7 @@ fn from(rest: &str, escape: char) -> ParseResult<Kind> {
     for (name, value) in flags {
         match (name.as_str(), value) {
             ("platform", Some(value)) => platform = Some(value),
-            _ => return Err(unknown("FROM", &name, "--platform")),
+            _ => return Err(unknown_flag("FROM", &name, "--platform")),
         }
     }
 
@@ -169,12 +169,12 @@ fn from(rest: &str, escape: char) -> ParseResult<Kind> {
 
 fn stage_name(name: &str) -> ParseResult<String> {
     let name = name.to_ascii_lowercase();
-    let fits = name.starts_with(|character: char| character.is_ascii_lowercase())
+    let is_valid = name.starts_with(|character: char| character.is_ascii_lowercase())
         && name
             .chars()
             .all(|character| character.is_ascii_lowercase() || character.is_ascii_digit() || "-_.".contains(character));
 
-    if fits {
+    if is_valid {
         return Ok(name);
     }
     Err(format!(
@@ -195,7 +195,7 @@ fn argument(word: String) -> ParseResult<(String, Option<String>)> {
 }
 
 /// Parses `name=value name=value`, or the legacy `name value with spaces`.
-fn pairs(instruction: &str, rest: &str, escape: char) -> ParseResult<Vec<(String, String)>> {
+fn parse_pairs(instruction: &str, rest: &str, escape: char) -> ParseResult<Vec<(String, String)>> {
     let words = split(rest, escape);
     if !words[0].contains('=') {
         let (name, value) = first(rest);
@@ -232,7 +232,7 @@ fn run(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Ru
             ("security" | "device", _) => {
                 return Err(format!("--{name} is not supported: a step gets no more privileges than a container"));
             }
-            _ => return Err(unknown("RUN", &name, "--mount, --network")),
+            _ => return Err(unknown_flag("RUN", &name, "--mount, --network")),
         }
     }
 
@@ -244,10 +244,10 @@ fn run(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Ru
     }
 }
 
-fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> ParseResult<Copy> {
-    let instruction = if add { "ADD" } else { "COPY" };
+fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, is_add: bool) -> ParseResult<Copy> {
+    let instruction = if is_add { "ADD" } else { "COPY" };
     let (flags, rest) = flags(rest, escape);
-    let mut copy = Copy { add, documents, ..Copy::default() };
+    let mut copy = Copy { add: is_add, documents, ..Copy::default() };
 
     for (name, value) in flags {
         let as_bool = || parse_bool(&name, value.as_deref());
@@ -256,15 +256,17 @@ fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> Pa
             ("chmod", Some(value)) => copy.chmod = Some(value),
             ("exclude", Some(value)) => copy.exclude.push(value),
             ("link", _) => copy.link = as_bool()?,
-            ("from", Some(value)) if !add => copy.from = Some(unquoted(&value)).filter(|name| !name.is_empty()),
-            ("parents", _) if !add => copy.parents = as_bool()?,
-            ("checksum", Some(value)) if add => copy.checksum = Some(value),
-            ("unpack", _) if add => copy.unpack = Some(as_bool()?),
-            ("keep-git-dir", _) if add => {
+            ("from", Some(value)) if !is_add => copy.from = Some(unquoted(&value)).filter(|name| !name.is_empty()),
+            ("parents", _) if !is_add => copy.parents = as_bool()?,
+            ("checksum", Some(value)) if is_add => copy.checksum = Some(value),
+            ("unpack", _) if is_add => copy.unpack = Some(as_bool()?),
+            ("keep-git-dir", _) if is_add => {
                 return Err("--keep-git-dir is not supported: ADD fetches no repositories".into());
             }
-            _ if add => return Err(unknown("ADD", &name, "--chown, --chmod, --checksum, --exclude, --link, --unpack")),
-            _ => return Err(unknown("COPY", &name, "--from, --chown, --chmod, --exclude, --link, --parents")),
+            _ if is_add => {
+                return Err(unknown_flag("ADD", &name, "--chown, --chmod, --checksum, --exclude, --link, --unpack"));
+            }
+            _ => return Err(unknown_flag("COPY", &name, "--from, --chown, --chmod, --exclude, --link, --parents")),
         }
     }
 
@@ -278,7 +280,7 @@ fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> Pa
     Ok(copy)
 }
 
-fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
+fn parse_healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
     let (flags, rest) = flags(rest, escape);
     let (word, line) = first(rest);
     if word.eq_ignore_ascii_case("none") && line.is_empty() && flags.is_empty() {
@@ -298,18 +300,18 @@ fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
     };
     for (name, value) in flags {
         let value = unquoted(&value.unwrap_or_default());
-        let time = || {
+        let parse_duration = || {
             duration::read(&value)
                 .ok_or_else(|| format!("--{name}={value} is not a duration of at least 1ms, such as 30s or 1m30s"))
         };
         match name.as_str() {
-            "interval" => check.interval = Some(time()?),
-            "timeout" => check.timeout = Some(time()?),
-            "start-period" => check.start_period = Some(time()?),
-            "start-interval" => check.start_interval = Some(time()?),
+            "interval" => check.interval = Some(parse_duration()?),
+            "timeout" => check.timeout = Some(parse_duration()?),
+            "start-period" => check.start_period = Some(parse_duration()?),
+            "start-interval" => check.start_interval = Some(parse_duration()?),
             "retries" => check.retries = Some(value.parse().map_err(|_| format!("--retries={value} is not a number"))?),
             _ => {
-                return Err(unknown(
+                return Err(unknown_flag(
                     "HEALTHCHECK",
                     &name,
                     "--interval, --timeout, --start-period, --start-interval, --retries",
@@ -321,15 +323,15 @@ fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
     Ok(Some(check))
 }
 
-fn trigger(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Kind> {
+fn parse_trigger(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Kind> {
     let name = first(rest).0.to_ascii_uppercase();
     if ["ONBUILD", "FROM", "MAINTAINER"].contains(&name.as_str()) {
         return Err(format!("ONBUILD {name} is not allowed: {name} cannot be deferred to another build"));
     }
     // Validate the trigger now instead of in downstream builds.
     kind(rest, documents.clone(), escape)?;
-    let ends = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
-    Ok(Kind::OnBuild(std::iter::once(rest.to_owned()).chain(ends).collect()))
+    let bodies = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
+    Ok(Kind::OnBuild(std::iter::once(rest.to_owned()).chain(bodies).collect()))
 }
 
 fn parse_bool(name: &str, value: Option<&str>) -> ParseResult<bool> {
@@ -340,8 +342,8 @@ fn parse_bool(name: &str, value: Option<&str>) -> ParseResult<bool> {
     }
 }
 
-fn unknown(instruction: &str, flag: &str, known: &str) -> String {
-    format!("{instruction} has no flag --{flag} of that form; there are {known}")
+fn unknown_flag(instruction: &str, flag: &str, supported: &str) -> String {
+    format!("{instruction} has no flag --{flag} of that form; there are {supported}")
 }
 
 #[cfg(test)]

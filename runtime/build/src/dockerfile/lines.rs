@@ -53,8 +53,8 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
 
     let (text, has_invalid_bytes) = decode(file, bytes)?;
     let rows = text.split('\n').map(|row| row.trim_end_matches('\r')).collect();
-    let mut reader = Reader { file, rows, at: 0, escape: '\\' };
-    reader.directives()?;
+    let mut reader = Reader { file, rows, position: 0, escape: '\\' };
+    reader.read_directives()?;
 
     let mut lines = Vec::new();
     while let Some(line) = reader.next()? {
@@ -62,8 +62,8 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
             let message = format!("it has more than {INSTRUCTIONS_MAX} instructions, which no image could hold");
             return Err(Error::new(message).at(&line.place));
         }
-        let is_damaged = |text: &String| has_invalid_bytes && text.contains(char::REPLACEMENT_CHARACTER);
-        if is_damaged(&line.text) || line.documents.iter().any(|document| is_damaged(&document.text)) {
+        let is_invalid_utf8 = |text: &String| has_invalid_bytes && text.contains(char::REPLACEMENT_CHARACTER);
+        if is_invalid_utf8(&line.text) || line.documents.iter().any(|document| is_invalid_utf8(&document.text)) {
             return Err(Error::new("this instruction is not UTF-8; save the file as UTF-8").at(&line.place));
         }
         lines.push(line);
@@ -80,31 +80,32 @@ pub fn decode(file: &str, bytes: &[u8]) -> Result<(String, bool)> {
         Err(error) if bytes.contains(&0) => return Err(Error::new(format!("{file}: {error}"))),
         Err(_) => (String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned(), true),
     };
-    Ok((if text.contains('\n') { text } else { text.replace('\r', "\n") }, has_invalid_bytes))
+    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
+    Ok((text, has_invalid_bytes))
 }
 
 struct Reader<'a> {
     file: &'a str,
     rows: Vec<&'a str>,
-    at: usize,
+    position: usize,
     escape: char,
 }
 
 impl<'a> Reader<'a> {
     fn row(&self) -> Option<&'a str> {
-        self.rows.get(self.at).copied()
+        self.rows.get(self.position).copied()
     }
 
-    fn place(&self, at: usize) -> SourceLine {
-        let text = self.rows.get(at).map_or("", |row| row.trim());
-        SourceLine { file: self.file.to_owned(), line: at + 1, text: text.to_owned() }
+    fn source_line(&self, index: usize) -> SourceLine {
+        let text = self.rows.get(index).map_or("", |row| row.trim());
+        SourceLine { file: self.file.to_owned(), line: index + 1, text: text.to_owned() }
     }
 
     /// Parses the directives, which end at the first line that is not one.
-    fn directives(&mut self) -> Result<()> {
+    fn read_directives(&mut self) -> Result<()> {
         let mut seen: Vec<String> = Vec::new();
         while let Some((name, value)) = self.row().and_then(directive) {
-            let fail = |message: String| Err(Error::new(message).at(&self.place(self.at)));
+            let fail = |message: String| Err(Error::new(message).at(&self.source_line(self.position)));
             if !["syntax", "escape", "check"].contains(&name.as_str()) {
                 return Ok(());
             }
@@ -116,14 +117,14 @@ impl<'a> Reader<'a> {
                 ("escape", "\\") => {}
                 ("escape", "`") => self.escape = '`',
                 ("escape", _) => return fail(format!("{value:?} cannot escape: it must be \\ or `")),
-                ("syntax", _) if !is_own_syntax(value) => {
+                ("syntax", _) if !is_supported_syntax(value) => {
                     return fail(format!("the syntax {value} is not supported; only docker/dockerfile:1 is"));
                 }
                 // `check` configures lint rules, which are not implemented.
                 _ => {}
             }
             seen.push(name);
-            self.at += 1;
+            self.position += 1;
         }
 
         Ok(())
@@ -131,16 +132,16 @@ impl<'a> Reader<'a> {
 
     fn next(&mut self) -> Result<Option<Line>> {
         while self.row().is_some_and(|row| row.trim().is_empty() || is_comment(row)) {
-            self.at += 1;
+            self.position += 1;
         }
 
         let Some(row) = self.row() else { return Ok(None) };
-        let place = self.place(self.at);
-        self.at += 1;
+        let place = self.source_line(self.position);
+        self.position += 1;
 
         let (mut text, mut is_continued) = self.strip_continuation(row.trim_start());
         while is_continued && let Some(row) = self.row() {
-            self.at += 1;
+            self.position += 1;
             // Docker accepts empty continuation lines with a warning.
             if is_comment(row) || row.trim().is_empty() {
                 continue;
@@ -156,7 +157,7 @@ impl<'a> Reader<'a> {
             documents = find_here_documents(&text, self.escape);
         }
         for document in &mut documents {
-            self.fill(document, &place)?;
+            self.read_document_body(document, &place)?;
         }
 
         Ok(Some(Line { place, text, documents }))
@@ -166,7 +167,7 @@ impl<'a> Reader<'a> {
     fn join_markers(&self, mut text: String) -> String {
         for pair in split(&text, self.escape).windows(2).filter(|pair| pair[0].ends_with("<<") || pair[0] == "<<-") {
             let name = unquoted(&pair[1]);
-            if self.rows[self.at..].iter().any(|row| row.trim() == name) {
+            if self.rows[self.position..].iter().any(|row| row.trim() == name) {
                 text = text.replacen(&pair.join(" "), &pair.concat(), 1);
             }
         }
@@ -183,9 +184,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn fill(&mut self, document: &mut HereDocument, place: &SourceLine) -> Result<()> {
-        while let Some(row) = self.rows.get(self.at) {
-            self.at += 1;
+    fn read_document_body(&mut self, document: &mut HereDocument, place: &SourceLine) -> Result<()> {
+        while let Some(row) = self.rows.get(self.position) {
+            self.position += 1;
             let row = if document.tabs_stripped { row.trim_start_matches('\t') } else { row };
             if row.trim_end() == document.name {
                 return Ok(());
@@ -208,7 +209,7 @@ fn directive(row: &str) -> Option<(String, &str)> {
 }
 
 /// Whether this is Docker's version 1 syntax. Unsupported newer features are rejected where they are used.
-fn is_own_syntax(value: &str) -> bool {
+fn is_supported_syntax(value: &str) -> bool {
     // Any registry may mirror it.
     let image = value.split('@').next().unwrap_or_default();
     let Some((owner, name)) = image.rsplit_once('/') else { return false };

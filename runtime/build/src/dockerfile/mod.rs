@@ -39,11 +39,11 @@ impl Dockerfile {
 
     /// Parses an image's ONBUILD trigger. `place` is the `FROM` that referenced the image.
     pub fn read_trigger(text: &str, place: &SourceLine) -> Result<Vec<Instruction>> {
-        let read = Dockerfile::read("ONBUILD", text.as_bytes()).map_err(|error| {
+        let trigger = Dockerfile::read("ONBUILD", text.as_bytes()).map_err(|error| {
             let reason = format!("the image has an invalid ONBUILD trigger: {}", error.message);
             crate::error::Error::new(reason).at(place)
         })?;
-        let placed = |instruction| Instruction { place: place.clone(), ..instruction };
-        Ok(read.instructions.into_iter().map(placed).collect())
+        let with_location = |instruction| Instruction { place: place.clone(), ..instruction };
+        Ok(trigger.instructions.into_iter().map(with_location).collect())
     }
 }
