@@ -16,14 +16,14 @@ type AssignedAddresses = [(String, IpAddr)];
 
 /// Returns the source address for reaching `server`. Connecting a UDP socket selects a route without sending anything.
 pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
-    let towards = |to: SocketAddr| {
-        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-        socket.connect(to)?;
+    let source_for = |destination: SocketAddr| {
+        let socket = UdpSocket::bind(if destination.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(destination)?;
         std::io::Result::Ok(socket.local_addr()?.ip())
     };
     // Prefer IPv4 if both families have a route.
-    let found = server.to_socket_addrs().ok().and_then(|addresses| addresses.flat_map(towards).min());
-    found.with_context(|| format!("finding the source address for {server}: no route to it; set --node-ip"))
+    let source = server.to_socket_addrs().ok().and_then(|addresses| addresses.flat_map(source_for).min());
+    source.with_context(|| format!("finding the source address for {server}: no route to it; set --node-ip"))
 }
 
 /// Returns the host's source address on its default route.
@@ -39,26 +39,26 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
         return std::future::pending().await;
     };
 
-    let mut missing_for = 0;
+    let mut missed_checks = 0;
     loop {
         crate::polling::next_round(CHECK_EVERY).await;
-        let now = assigned_addresses();
-        if now.iter().any(|(_, ip)| *ip == current) {
-            missing_for = 0;
+        let assigned = assigned_addresses();
+        if assigned.iter().any(|(_, ip)| *ip == current) {
+            missed_checks = 0;
             continue;
         }
 
         // Detection may block on a DNS lookup.
         let detected = tokio::task::spawn_blocking(detect.clone()).await.ok().flatten();
-        if let Some(new) = detected.filter(|new| replaces(*new, (&device, current), &now)) {
+        if let Some(new) = detected.filter(|new| replaces(*new, (&device, current), &assigned)) {
             tracing::warn!(
                 "this machine's address changed from {current} to {new}; restarting to use it, pods keep running"
             );
             return;
         }
 
-        missing_for += 1;
-        if missing_for == WARN_AFTER {
+        missed_checks += 1;
+        if missed_checks == WARN_AFTER {
             tracing::warn!(
                 "the address {current} is no longer on {device}; restore it, or restart with another {flag}"
             );

@@ -51,7 +51,7 @@ impl Limiter {
         let total = counts.total;
         let from_source = counts.by_source.get(&source).copied().unwrap_or_default();
         if total >= self.max || from_source >= self.max_per_source {
-            if counts.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            if counts.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
                 counts.logged_at = Some(Instant::now());
                 tracing::warn!(%source, from_source, total, "rejecting {}: the limit is reached", self.subject);
             }
@@ -73,8 +73,8 @@ impl Drop for Slot {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
         counts.total -= 1;
-        if let Some(left @ 1..) = counts.by_source.remove(&self.source).map(|count| count - 1) {
-            counts.by_source.insert(self.source, left);
+        if let Some(remaining @ 1..) = counts.by_source.remove(&self.source).map(|count| count - 1) {
+            counts.by_source.insert(self.source, remaining);
         }
     }
 }
@@ -114,9 +114,9 @@ impl<S: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Limited<S, G> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {

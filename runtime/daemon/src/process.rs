@@ -153,9 +153,10 @@ pub fn restart_if_requested() -> std::io::Result<()> {
 
 /// Returns a task that reaps children inherited across a restart. Call it before starting any child.
 pub fn reap_inherited_children() -> std::io::Result<impl Future<Output = ()>> {
-    let listed =
+    let child_pids =
         std::fs::read_to_string(format!("/proc/self/task/{}/children", std::process::id())).unwrap_or_default();
-    let mut children: Vec<_> = listed.split_whitespace().flat_map(str::parse).map(nix::unistd::Pid::from_raw).collect();
+    let mut children: Vec<_> =
+        child_pids.split_whitespace().flat_map(str::parse).map(nix::unistd::Pid::from_raw).collect();
     let mut exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child())?;
 
     Ok(async move {

@@ -46,8 +46,8 @@ impl Counter {
 }
 
 impl Durations {
-    pub fn observe(&self, pairs: &[(&'static str, &str)], took: Duration) {
-        let seconds = took.as_secs_f64();
+    pub fn observe(&self, pairs: &[(&'static str, &str)], duration: Duration) {
+        let seconds = duration.as_secs_f64();
         let mut series = self.series();
         let (sum, counts) = series.entry(labels(pairs)).or_default();
         *sum += seconds;
@@ -65,19 +65,20 @@ impl Durations {
 pub fn process() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let process_stat = read("/proc/self/stat");
-    let system = read("/proc/stat");
+    let system_stat = read("/proc/stat");
 
     // Field numbers are those of proc_pid_stat(5). The second field, the command, may contain spaces.
     let fields: Vec<_> = process_stat.rsplit_once(") ").unwrap_or_default().1.split(' ').collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<f64>().ok()).unwrap_or_default();
-    let boot = system.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok()).unwrap_or_default();
+    let boot_time =
+        system_stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok()).unwrap_or_default();
 
     let version = format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION"));
     let build = labels(&[("git_version", &version), ("major", "1"), ("minor", "36")]);
     [
         single("process_cpu_seconds_total", "CPU time of this process", (field(14) + field(15)) / 100.0),
         single("process_resident_memory_bytes", "Resident memory", crate::memory::resident_bytes() as f64),
-        single("process_start_time_seconds", "Start time, in seconds since the epoch", boot + field(22) / 100.0),
+        single("process_start_time_seconds", "Start time, in seconds since the epoch", boot_time + field(22) / 100.0),
         family("kubernetes_build_info", "The Kubernetes version, always 1", [(build, 1.0)]),
     ]
     .concat()

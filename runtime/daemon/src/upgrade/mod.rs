@@ -99,8 +99,8 @@ pub fn staged_path(sha256: &str) -> anyhow::Result<PathBuf> {
 
 fn running_sha256() -> std::io::Result<&'static str> {
     static SHA256: OnceLock<String> = OnceLock::new();
-    if let Some(known) = SHA256.get() {
-        return Ok(known);
+    if let Some(digest) = SHA256.get() {
+        return Ok(digest);
     }
 
     let mut file = std::fs::File::open(RUNNING)?;
