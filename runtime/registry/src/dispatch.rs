@@ -32,8 +32,8 @@ impl<N: NameStore> Registry<N> {
     ) -> Result<Response<Body>, RegistryError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let require = |allowed: bool, methods: &str| {
-            if allowed {
+        let require = |is_allowed: bool, methods: &str| {
+            if is_allowed {
                 Ok(())
             } else {
                 Err(RegistryError::new(ErrorCode::Unsupported, format!("this path supports only {methods}")))

@@ -19,8 +19,8 @@ pub struct PendingBlobs {
     blobs: Arc<Mutex<BTreeMap<(Digest, String), Instant>>>,
 }
 
-fn is_due(since: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(since) >= PENDING_TTL
+fn is_expired(last_used: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(last_used) >= PENDING_TTL
 }
 
 impl PendingBlobs {
@@ -29,7 +29,7 @@ impl PendingBlobs {
         let mut blobs = self.blobs.lock();
         blobs.insert((blob.clone(), family.to_owned()), now);
         if blobs.len() > PENDING_MAX
-            && let Some(oldest) = blobs.iter().min_by_key(|(_, since)| **since).map(|(key, _)| key.clone())
+            && let Some(oldest) = blobs.iter().min_by_key(|(_, last_used)| **last_used).map(|(key, _)| key.clone())
         {
             blobs.remove(&oldest);
         }
@@ -47,13 +47,13 @@ impl PendingBlobs {
     /// Whether any repository still holds a blob, which must then not be removed.
     pub fn is_held(&self, blob: &Digest, now: Instant) -> bool {
         let blobs = self.blobs.lock();
-        let mut of_blob = blobs.range((blob.clone(), String::new())..).take_while(|((other, _), _)| other == blob);
-        of_blob.any(|(_, since)| !is_due(*since, now))
+        let mut entries = blobs.range((blob.clone(), String::new())..).take_while(|((other, _), _)| other == blob);
+        entries.any(|(_, last_used)| !is_expired(*last_used, now))
     }
 
     /// Drops expired entries.
     pub(crate) fn prune(&self, now: Instant) {
-        self.blobs.lock().retain(|_, since| !is_due(*since, now));
+        self.blobs.lock().retain(|_, last_used| !is_expired(*last_used, now));
     }
 }
 

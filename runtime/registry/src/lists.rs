@@ -13,8 +13,12 @@ use crate::request::{LOCAL_REGISTRY, Repository};
 
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 
-fn json_response(document: &Value, headers: &[(&str, String)], kind: &str) -> Result<Response<Body>, RegistryError> {
-    let response = Response::builder().header(CONTENT_TYPE, kind);
+fn json_response(
+    document: &Value,
+    headers: &[(&str, String)],
+    content_type: &str,
+) -> Result<Response<Body>, RegistryError> {
+    let response = Response::builder().header(CONTENT_TYPE, content_type);
     let response = headers.iter().fold(response, |response, (name, value)| response.header(*name, value));
     response
         .body(body(document.to_string()))
@@ -26,11 +30,11 @@ fn list_response(
     names: Vec<String>,
     query: &str,
     path: &str,
-    form: impl Fn(Vec<String>) -> Value,
+    to_document: impl Fn(Vec<String>) -> Value,
 ) -> Result<Response<Body>, RegistryError> {
     let page = page(names, query);
     let next = page.next.map(|next| (LINK.as_str(), format!("<{path}?{next}>; rel=\"next\"")));
-    json_response(&form(page.items), next.as_slice(), "application/json")
+    json_response(&to_document(page.items), next.as_slice(), "application/json")
 }
 
 impl<N: NameStore> Registry<N> {
@@ -52,15 +56,15 @@ impl<N: NameStore> Registry<N> {
         let mut families: Vec<String> = self.entries("").await?.iter().map(|entry| entry.name.family()).collect();
         families.sort();
         families.dedup();
-        let home = format!("{LOCAL_REGISTRY}/");
+        let local_prefix = format!("{LOCAL_REGISTRY}/");
         Ok(families
             .iter()
-            .filter_map(|family| Repository::read(family.strip_prefix(&home).unwrap_or(family)))
+            .filter_map(|family| Repository::read(family.strip_prefix(&local_prefix).unwrap_or(family)))
             .collect())
     }
 
-    pub(crate) fn catalog(&self, seen: Vec<Repository>, query: &str) -> Result<Response<Body>, RegistryError> {
-        let paths = seen.into_iter().map(|repository| repository.path).collect();
+    pub(crate) fn catalog(&self, repositories: Vec<Repository>, query: &str) -> Result<Response<Body>, RegistryError> {
+        let paths = repositories.into_iter().map(|repository| repository.path).collect();
         list_response(paths, query, "/v2/_catalog", |paths| json!({"repositories": paths}))
     }
 
@@ -76,23 +80,24 @@ impl<N: NameStore> Registry<N> {
 
         let store = self.store.clone();
         let subject = subject.clone();
-        let wanted = kind.clone();
-        let found = self.decoding(move || {
+        let artifact_type = kind.clone();
+        let referrers = self.decoding(move || {
             let mut manifests: Vec<Digest> = entries.into_iter().map(|entry| entry.manifest).collect();
             manifests.sort();
             manifests.dedup();
-            let about = manifests.into_iter().filter_map(|digest| {
+            let descriptors = manifests.into_iter().filter_map(|digest| {
                 let content =
                     store.content(&digest).ok().filter(|content| content.subject.as_ref() == Some(&subject))?;
-                let fits = wanted.as_ref().is_none_or(|wanted| *wanted == content.artifact_type);
-                fits.then(|| descriptor(&digest, store.blob_bytes(&digest).unwrap_or(0), content))
+                let is_match =
+                    artifact_type.as_ref().is_none_or(|artifact_type| *artifact_type == content.artifact_type);
+                is_match.then(|| descriptor(&digest, store.blob_bytes(&digest).unwrap_or(0), content))
             });
-            about.collect::<Vec<Value>>()
+            descriptors.collect::<Vec<Value>>()
         });
 
-        let document = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": found.await?});
-        let filtered = kind.map(|_| ("oci-filters-applied", "artifactType".to_owned()));
-        json_response(&document, filtered.as_slice(), INDEX_TYPE)
+        let document = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": referrers.await?});
+        let filter_header = kind.map(|_| ("oci-filters-applied", "artifactType".to_owned()));
+        json_response(&document, filter_header.as_slice(), INDEX_TYPE)
     }
 }
 

@@ -22,14 +22,14 @@ use crate::uploads::check_free_space;
 /// Maximum manifest size, which the specification expects every registry to accept.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Manifests up to this size, which is nearly all, need no permit.
-const SHORT_BYTES: usize = 64 << 10;
+const SMALL_MANIFEST_BYTES: usize = 64 << 10;
 /// Timeout for receiving a manifest.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The response header that acknowledges a manifest's subject (OCI distribution specification, "Pushing Manifests with
 /// Subject").
 const SUBJECT: &str = "oci-subject";
 
-fn essence(headers: &HeaderMap) -> &str {
+fn media_type_of(headers: &HeaderMap) -> &str {
     let value = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     value.split(';').next().unwrap_or_default().trim()
 }
@@ -54,7 +54,7 @@ async fn read(mut body: Body, permits: &Semaphore) -> Result<(Vec<u8>, Option<Se
             ));
         }
 
-        if text.len() > SHORT_BYTES && permit.is_none() {
+        if text.len() > SMALL_MANIFEST_BYTES && permit.is_none() {
             permit = permits.acquire().await.ok();
         }
     }
@@ -90,24 +90,24 @@ impl<N: NameStore> Registry<N> {
             }
             Reference::Tag(tag) => {
                 let entries = self.entries(&repository.family).await?;
-                let found = entries.into_iter().find(|entry| entry.name.tag.as_ref() == Some(tag));
-                found.ok_or_else(unknown)?.manifest
+                let tagged = entries.into_iter().find(|entry| entry.name.tag.as_ref() == Some(tag));
+                tagged.ok_or_else(unknown)?.manifest
             }
         };
 
         let store = self.store.clone();
-        let wanted = digest.clone();
-        let found = self.decoding(move || {
-            let Some(bytes) = store.blob_bytes(&wanted) else {
+        let manifest = digest.clone();
+        let opened = self.decoding(move || {
+            let Some(bytes) = store.blob_bytes(&manifest) else {
                 let text = "this server is still fetching it from another; try again";
                 return Err(RegistryError::new(ErrorCode::Unavailable, text));
             };
-            let content = ManifestContent::read(&store.document_text(&wanted)?).ok();
-            Ok(content.map(|content| (content.media_type, bytes)).zip(store.open_blob(&wanted).ok()))
+            let content = ManifestContent::read(&store.document_text(&manifest)?).ok();
+            Ok(content.map(|content| (content.media_type, bytes)).zip(store.open_blob(&manifest).ok()))
         });
 
         // A blob that is not a manifest is never served as one.
-        let ((media_type, bytes), file) = found.await??.ok_or_else(unknown)?;
+        let ((media_type, bytes), file) = opened.await??.ok_or_else(unknown)?;
         let response = Response::builder()
             .header(CONTENT_TYPE, media_type)
             .header(CONTENT_LENGTH, bytes)
@@ -122,7 +122,7 @@ impl<N: NameStore> Registry<N> {
         request: Request<Body>,
     ) -> Result<Response<Body>, RegistryError> {
         let invalid = |reason: String| RegistryError::new(ErrorCode::ManifestInvalid, reason);
-        let content_type = essence(request.headers()).to_owned();
+        let content_type = media_type_of(request.headers()).to_owned();
 
         let timed_out = |_| {
             RegistryError::new(ErrorCode::TooManyRequests, "the manifest did not arrive within a minute; send it again")
@@ -133,8 +133,8 @@ impl<N: NameStore> Registry<N> {
         let decoded =
             self.decoding(move || Ok::<_, RegistryError>((Digest::of(&text), ManifestContent::read(&text)?, text)));
         let (digest, content, text) = decoded.await??;
-        if let Reference::Digest(announced) = reference
-            && *announced != digest
+        if let Reference::Digest(expected) = reference
+            && *expected != digest
         {
             return Err(RegistryError::new(ErrorCode::DigestInvalid, format!("the manifest's digest is {digest}")));
         }
@@ -147,21 +147,21 @@ impl<N: NameStore> Registry<N> {
             invalid(format!("{reference:?} names no image: {rule}"))
         })?;
 
-        self.must_have(repository, content.blobs.iter().chain(&content.manifests).cloned().collect()).await?;
+        self.require_content(repository, content.blobs.iter().chain(&content.manifests).cloned().collect()).await?;
         self.store_manifest(repository, &digest, text).await?;
         if !content.manifests.is_empty() {
             // A name grants access to everything it references, and a child manifest may have been uploaded as an
             // unchecked blob.
             let store = self.store.clone();
             let root = digest.clone();
-            let below = self.decoding(move || store.closure(&root)).await?;
-            let below = below.map_err(|error| invalid(error.to_string()))?;
-            self.must_have(repository, (*below).clone()).await?;
+            let closure = self.decoding(move || store.closure(&root)).await?;
+            let closure = closure.map_err(|error| invalid(error.to_string()))?;
+            self.require_content(repository, (*closure).clone()).await?;
         }
 
         let entry = NameEntry { name, manifest: digest.clone() };
         self.names.put(entry).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))?;
-        self.adopt(repository, &content.manifests).await?;
+        self.remove_child_names(repository, &content.manifests).await?;
 
         let location = format!("/v2/{}/manifests/{digest}", repository.path);
         let mut response = Response::builder()
@@ -176,8 +176,12 @@ impl<N: NameStore> Registry<N> {
     }
 
     /// Rejects a manifest that references content missing from the repository.
-    async fn must_have(&self, repository: &Repository, named: BTreeSet<Digest>) -> Result<(), RegistryError> {
-        match self.missing(&repository.family, named).await? {
+    async fn require_content(
+        &self,
+        repository: &Repository,
+        referenced: BTreeSet<Digest>,
+    ) -> Result<(), RegistryError> {
+        match self.missing(&repository.family, referenced).await? {
             None => Ok(()),
             Some(missing) => {
                 let text = format!("{} has no {missing}, which the manifest names: push that first", repository.path);
@@ -194,7 +198,7 @@ impl<N: NameStore> Registry<N> {
         text: Vec<u8>,
     ) -> Result<(), RegistryError> {
         let store = self.store.clone();
-        let held = self.held.clone();
+        let pending_blobs = self.held.clone();
         let family = repository.family.clone();
         let manifest = digest.clone();
 
@@ -202,26 +206,26 @@ impl<N: NameStore> Registry<N> {
             check_free_space(&store, text.len())?;
             let _writing = store.writing();
             store.put_blob(&text[..], Some(&manifest))?;
-            held.hold(&family, &manifest, Instant::now());
+            pending_blobs.hold(&family, &manifest, Instant::now());
             Ok(store.sync()?)
         })
         .await?
     }
 
     /// Removes the digest names of manifests that an index now references.
-    async fn adopt(&self, repository: &Repository, manifests: &[Digest]) -> Result<(), RegistryError> {
+    async fn remove_child_names(&self, repository: &Repository, manifests: &[Digest]) -> Result<(), RegistryError> {
         if manifests.is_empty() {
             return Ok(());
         }
         for entry in self.entries(&repository.family).await? {
             if entry.name.tag.is_none() && manifests.contains(&entry.manifest) {
-                self.forget(&entry.name).await?;
+                self.remove_name(&entry.name).await?;
             }
         }
         Ok(())
     }
 
-    async fn forget(&self, name: &ImageName) -> Result<(), RegistryError> {
+    async fn remove_name(&self, name: &ImageName) -> Result<(), RegistryError> {
         self.names.remove(name).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))
     }
 
@@ -232,11 +236,11 @@ impl<N: NameStore> Registry<N> {
         reference: &Reference,
     ) -> Result<Response<Body>, RegistryError> {
         let contents = self.contents(&repository.family).await?;
-        let is_meant = |entry: &&NameEntry| match reference {
+        let is_selected = |entry: &&NameEntry| match reference {
             Reference::Tag(tag) => entry.name.tag.as_ref() == Some(tag),
             Reference::Digest(digest) => entry.manifest == *digest,
         };
-        let names: Vec<&ImageName> = contents.entries.iter().filter(is_meant).map(|entry| &entry.name).collect();
+        let names: Vec<&ImageName> = contents.entries.iter().filter(is_selected).map(|entry| &entry.name).collect();
 
         if names.is_empty() {
             return match reference {
@@ -248,7 +252,7 @@ impl<N: NameStore> Registry<N> {
         }
 
         for name in names {
-            self.forget(name).await?;
+            self.remove_name(name).await?;
         }
         finish_response(Response::builder().status(StatusCode::ACCEPTED).header(CONTENT_LENGTH, "0"), body(""))
     }
@@ -273,10 +277,13 @@ mod tests {
         let sent = |bytes: usize| {
             read(body(vec![b' '; bytes]), &permits).now_or_never().map(|read| read.map(|(text, _)| text.len()))
         };
-        assert_eq!(sent(SHORT_BYTES + 1), Some(Ok(SHORT_BYTES + 1)));
+        assert_eq!(sent(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
         let taken = permits.try_acquire();
-        assert_eq!((sent(SHORT_BYTES + 1), sent(SHORT_BYTES)), (None, Some(Ok(SHORT_BYTES))));
+        assert_eq!(
+            (sent(SMALL_MANIFEST_BYTES + 1), sent(SMALL_MANIFEST_BYTES)),
+            (None, Some(Ok(SMALL_MANIFEST_BYTES)))
+        );
         drop(taken);
-        assert_eq!(sent(SHORT_BYTES + 1), Some(Ok(SHORT_BYTES + 1)));
+        assert_eq!(sent(SMALL_MANIFEST_BYTES + 1), Some(Ok(SMALL_MANIFEST_BYTES + 1)));
     }
 }

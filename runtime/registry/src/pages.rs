@@ -11,8 +11,8 @@ pub struct Page {
 
 /// Returns a query parameter.
 pub fn value(query: &str, key: &str) -> Option<String> {
-    let found = query.split('&').find_map(|pair| pair.split_once('=').filter(|(name, _)| *name == key));
-    found.map(|(_, value)| decode(value))
+    let parameter = query.split('&').find_map(|pair| pair.split_once('=').filter(|(name, _)| *name == key));
+    parameter.map(|(_, value)| decode(value))
 }
 
 /// Decodes percent escapes and `+`.

@@ -65,17 +65,17 @@ impl<N: NameStore> Registry<N> {
         }
 
         let range = range.unwrap_or(0..length);
-        let sent = range.end - range.start;
+        let content_length = range.end - range.start;
         let content = match *method {
             Method::HEAD => body(""),
             _ => {
                 file.seek(SeekFrom::Start(range.start))
                     .map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))?;
-                file_body(file, sent)
+                file_body(file, content_length)
             }
         };
 
-        let response = response.header(CONTENT_LENGTH, sent).body(content);
+        let response = response.header(CONTENT_LENGTH, content_length).body(content);
         response.map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))
     }
 

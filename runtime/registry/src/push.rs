@@ -17,7 +17,7 @@ use crate::uploads::{LockedUpload, check_free_space};
 
 const UPLOAD_ID: &str = "docker-upload-uuid";
 
-fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
@@ -46,27 +46,27 @@ fn upload_status(
     empty_response(status, &[(LOCATION.as_str(), &location), (RANGE.as_str(), &received_range(bytes)), (UPLOAD_ID, id)])
 }
 
-fn bytes(open: &LockedUpload) -> u64 {
-    open.as_ref().map_or(0, skiff_runtime::image::Upload::bytes)
+fn received_bytes(locked: &LockedUpload) -> u64 {
+    locked.as_ref().map_or(0, skiff_runtime::image::Upload::bytes)
 }
 
 /// Rejects an out-of-order chunk. A chunk without `Content-Range` is appended.
-fn check_offset(headers: &HeaderMap, here: u64) -> Result<(), RegistryError> {
-    let Some(value_text) = text(headers, CONTENT_RANGE) else { return Ok(()) };
+fn check_offset(headers: &HeaderMap, received: u64) -> Result<(), RegistryError> {
+    let Some(content_range) = header_text(headers, CONTENT_RANGE) else { return Ok(()) };
     let invalid = |reason: &str| {
-        RegistryError::new(ErrorCode::BlobUploadInvalid, format!("Content-Range: {value_text:?} {reason}"))
+        RegistryError::new(ErrorCode::BlobUploadInvalid, format!("Content-Range: {content_range:?} {reason}"))
     };
 
-    let (start, count) = parse_content_range(value_text).ok_or_else(|| invalid("is not of the form START-END"))?;
-    let length = text(headers, CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
+    let (start, count) = parse_content_range(content_range).ok_or_else(|| invalid("is not of the form START-END"))?;
+    let length = header_text(headers, CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
     if length.is_some_and(|length| length != count) {
         return Err(invalid("is not as long as the body"));
     }
 
-    if start != here {
+    if start != received {
         return Err(RegistryError::new(
             ErrorCode::OutOfOrder,
-            format!("{here} bytes were received, but this chunk starts at {start}"),
+            format!("{received} bytes were received, but this chunk starts at {start}"),
         ));
     }
     Ok(())
@@ -82,8 +82,8 @@ impl<N: NameStore> Registry<N> {
         readable: Option<Repository>,
     ) -> Result<Response<Body>, RegistryError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
-        if let (Some(wanted), Some(from)) = (value(&query, "mount"), readable) {
-            let blob = digest(&wanted)?;
+        if let (Some(mount_digest), Some(from)) = (value(&query, "mount"), readable) {
+            let blob = digest(&mount_digest)?;
             if self.has(&from.family, &blob).await? {
                 self.held.hold(&repository.family, &blob, Instant::now());
                 return created_response(repository, &blob);
@@ -119,21 +119,21 @@ impl<N: NameStore> Registry<N> {
     ) -> Result<Response<Body>, RegistryError> {
         match *request.method() {
             Method::GET | Method::HEAD => {
-                let open = self.uploads.open(&repository.family, id).await?;
-                upload_status(StatusCode::NO_CONTENT, repository, id, bytes(&open))
+                let locked = self.uploads.open(&repository.family, id).await?;
+                upload_status(StatusCode::NO_CONTENT, repository, id, received_bytes(&locked))
             }
             Method::PATCH => {
-                let open = self.uploads.open(&repository.family, id).await?;
-                check_offset(request.headers(), bytes(&open))?;
-                let open = self.uploads.receive(id, open, request.into_body()).await?;
-                upload_status(StatusCode::ACCEPTED, repository, id, bytes(&open))
+                let locked = self.uploads.open(&repository.family, id).await?;
+                check_offset(request.headers(), received_bytes(&locked))?;
+                let locked = self.uploads.receive(id, locked, request.into_body()).await?;
+                upload_status(StatusCode::ACCEPTED, repository, id, received_bytes(&locked))
             }
             Method::PUT => {
-                let value_text = value(request.uri().query().unwrap_or_default(), "digest");
-                let value_text = value_text.ok_or_else(|| {
+                let digest_text = value(request.uri().query().unwrap_or_default(), "digest");
+                let digest_text = digest_text.ok_or_else(|| {
                     RegistryError::new(ErrorCode::DigestInvalid, "the query has no digest=sha256:...")
                 })?;
-                self.finish_upload(repository, id, request, &digest(&value_text)?).await
+                self.finish_upload(repository, id, request, &digest(&digest_text)?).await
             }
             Method::DELETE => {
                 drop(self.uploads.open(&repository.family, id).await?);
@@ -152,10 +152,10 @@ impl<N: NameStore> Registry<N> {
         request: Request<Body>,
         blob: &Digest,
     ) -> Result<Response<Body>, RegistryError> {
-        let open = self.uploads.open(&repository.family, id).await?;
-        check_offset(request.headers(), bytes(&open))?;
-        let mut open = self.uploads.receive(id, open, request.into_body()).await?;
-        let upload = open.take();
+        let locked = self.uploads.open(&repository.family, id).await?;
+        check_offset(request.headers(), received_bytes(&locked))?;
+        let mut locked = self.uploads.receive(id, locked, request.into_body()).await?;
+        let upload = locked.take();
         self.uploads.end(id);
 
         let Some(upload) = upload else {
@@ -163,13 +163,13 @@ impl<N: NameStore> Registry<N> {
         };
 
         let store = self.store.clone();
-        let held = self.held.clone();
+        let pending_blobs = self.held.clone();
         let family = repository.family.clone();
         let digest = blob.clone();
         blocking(move || {
             let _writing = store.writing();
             upload.commit(&digest)?;
-            held.hold(&family, &digest, Instant::now());
+            pending_blobs.hold(&family, &digest, Instant::now());
             Ok::<_, skiff_runtime::Error>(())
         })
         .await??;

@@ -16,7 +16,7 @@ use crate::uploads::Uploads;
 /// Maximum concurrent manifest decodings. Each may use about 40 MB.
 const DECODING_MAX: usize = 2;
 /// Maximum concurrent uploads of large manifests, at up to 4 MiB each.
-const LONG_MAX: usize = 8;
+const LARGE_UPLOADS_MAX: usize = 8;
 
 /// A registry of images over a store.
 pub struct Registry<N> {
@@ -32,19 +32,19 @@ pub struct Registry<N> {
 /// A repository's names and everything that they reference.
 pub(crate) struct RepositoryContents {
     pub entries: Vec<NameEntry>,
-    below: Vec<ManifestClosure>,
+    closures: Vec<ManifestClosure>,
 }
 
 impl RepositoryContents {
     pub fn has(&self, digest: &Digest) -> bool {
-        self.below.iter().any(|below| below.contains(digest))
+        self.closures.iter().any(|closure| closure.contains(digest))
     }
 }
 
 impl<N: NameStore> Registry<N> {
     /// `held` tracks the blobs that garbage collection must skip.
     pub fn new(store: ImageStore, names: N, held: PendingBlobs) -> Registry<N> {
-        let long = Semaphore::new(LONG_MAX);
+        let long = Semaphore::new(LARGE_UPLOADS_MAX);
         let decoding = Arc::new(Semaphore::new(DECODING_MAX));
         Registry { store, names, held, uploads: Uploads::default(), long, decoding }
     }
@@ -65,8 +65,8 @@ impl<N: NameStore> Registry<N> {
         let store = self.store.clone();
         let manifests: Vec<Digest> = entries.iter().map(|entry| entry.manifest.clone()).collect();
         // Manifests that this server has not fetched yet are skipped.
-        let find = move || manifests.iter().filter_map(|manifest| store.closure(manifest).ok()).collect();
-        Ok(RepositoryContents { entries, below: self.decoding(find).await? })
+        let read_closures = move || manifests.iter().filter_map(|manifest| store.closure(manifest).ok()).collect();
+        Ok(RepositoryContents { entries, closures: self.decoding(read_closures).await? })
     }
 
     /// Returns the first blob that is not stored or not in the repository. The others are held, because a manifest may
@@ -81,13 +81,19 @@ impl<N: NameStore> Registry<N> {
         blocking(move || {
             // The guard blocks collection until the blobs are held.
             let _writing = store.writing();
-            blobs.into_iter().find(|blob| {
-                let belongs = held.has(&family, blob) || contents.as_ref().is_some_and(|contents| contents.has(blob));
-                if belongs {
-                    held.hold(&family, blob, Instant::now());
+            for blob in blobs {
+                let is_in_repository =
+                    held.has(&family, &blob) || contents.as_ref().is_some_and(|contents| contents.has(&blob));
+                if !is_in_repository {
+                    return Some(blob);
                 }
-                !belongs || store.blob_bytes(blob).is_none()
-            })
+
+                held.hold(&family, &blob, Instant::now());
+                if store.blob_bytes(&blob).is_none() {
+                    return Some(blob);
+                }
+            }
+            None
         })
         .await
     }
@@ -114,6 +120,6 @@ impl<N: NameStore> Registry<N> {
 
 /// Runs disk I/O on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, RegistryError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| RegistryError::new(ErrorCode::Unavailable, format!("a store task failed: {error}")))
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| RegistryError::new(ErrorCode::Unavailable, format!("a store task failed: {error}")))
 }

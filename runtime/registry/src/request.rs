@@ -48,10 +48,10 @@ pub enum Permission {
 }
 
 /// Whether this is a valid name component: letters and digits, separated by `.`, `_`, `__` or any number of `-`.
-fn is_part(part: &str) -> bool {
-    let between: Vec<&str> =
+fn is_valid_component(part: &str) -> bool {
+    let separators: Vec<&str> =
         part.split(|character: char| character.is_ascii_lowercase() || character.is_ascii_digit()).collect();
-    let [first, inner @ .., last] = between.as_slice() else { return false };
+    let [first, inner @ .., last] = separators.as_slice() else { return false };
     let is_separator = |text: &&str| matches!(*text, "" | "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
     first.is_empty() && last.is_empty() && inner.iter().all(is_separator)
 }
@@ -59,7 +59,7 @@ fn is_part(part: &str) -> bool {
 impl Repository {
     /// Parses a repository name. If its first component is a host name, it refers to stored images of that registry.
     pub fn read(path: &str) -> Option<Repository> {
-        if path.len() > 255 || !path.split('/').all(is_part) {
+        if path.len() > 255 || !path.split('/').all(is_valid_component) {
             return None;
         }
         let is_other_registry =
@@ -123,7 +123,7 @@ impl Route {
 
     /// Returns the required permission and its repository, or `None` if authentication suffices.
     pub fn right(&self, method: &Method) -> Option<(Permission, &Repository)> {
-        let reads = matches!(*method, Method::GET | Method::HEAD);
+        let is_read = matches!(*method, Method::GET | Method::HEAD);
         match self {
             Route::Version | Route::Catalog => None,
             Route::Uploads(repository) | Route::Upload(repository, _) => Some((Permission::Push, repository)),
@@ -131,12 +131,12 @@ impl Route {
             | Route::Manifest(repository, _)
             | Route::Blob(repository, _)
             | Route::Referrers(repository, _) => {
-                let right = match *method {
-                    _ if reads => Permission::Pull,
+                let permission = match *method {
+                    _ if is_read => Permission::Pull,
                     Method::DELETE => Permission::Delete,
                     _ => Permission::Push,
                 };
-                Some((right, repository))
+                Some((permission, repository))
             }
         }
     }

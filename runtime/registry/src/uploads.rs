@@ -23,7 +23,7 @@ const UPLOADS_MAX: usize = 1000;
 const NAMESPACE_UPLOADS_MAX: usize = 100;
 /// Write buffer size. Multiplied by [`UPLOADS_MAX`] it is small enough that uploads never wait for memory held by slow
 /// ones.
-const PIECE_BYTES: usize = 64 << 10;
+const WRITE_BUFFER_BYTES: usize = 64 << 10;
 /// Read timeout within a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum blob size.
@@ -35,7 +35,7 @@ pub type LockedUpload = OwnedMutexGuard<Option<Upload>>;
 struct Session {
     family: String,
     upload: Arc<tokio::sync::Mutex<Option<Upload>>>,
-    touched: Instant,
+    last_used: Instant,
 }
 
 /// Cheap to clone.
@@ -55,7 +55,7 @@ fn namespace(family: &str) -> Option<&str> {
     Some(family.strip_prefix(LOCAL_REGISTRY)?.strip_prefix('/')?.split_once('/')?.0)
 }
 
-fn unknown(id: &str) -> RegistryError {
+fn unknown_upload(id: &str) -> RegistryError {
     RegistryError::new(
         ErrorCode::BlobUploadUnknown,
         format!("there is no upload {id:?} here (any more); start it again"),
@@ -84,7 +84,7 @@ impl Uploads {
 
         let id = format!("{:032x}", rand::random::<u128>());
         let upload = Arc::new(tokio::sync::Mutex::new(Some(upload)));
-        sessions.insert(id.clone(), Session { family: family.to_owned(), upload, touched: now });
+        sessions.insert(id.clone(), Session { family: family.to_owned(), upload, last_used: now });
         Ok(id)
     }
 
@@ -92,16 +92,17 @@ impl Uploads {
     pub async fn open(&self, family: &str, id: &str) -> Result<LockedUpload, RegistryError> {
         let upload = {
             let sessions = self.sessions();
-            let session = sessions.get(id).filter(|session| session.family == family).ok_or_else(|| unknown(id))?;
+            let session =
+                sessions.get(id).filter(|session| session.family == family).ok_or_else(|| unknown_upload(id))?;
             session.upload.clone()
         };
 
         // The previous request's connection may be dead without having timed out yet.
-        let open = tokio::time::timeout(READ_TIMEOUT, upload.lock_owned()).await;
-        let open = open.map_err(|_| {
+        let locked = tokio::time::timeout(READ_TIMEOUT, upload.lock_owned()).await;
+        let locked = locked.map_err(|_| {
             RegistryError::new(ErrorCode::TooManyRequests, "another request is still sending this upload")
         })?;
-        if open.is_none() { Err(unknown(id)) } else { Ok(open) }
+        if locked.is_none() { Err(unknown_upload(id)) } else { Ok(locked) }
     }
 
     pub fn end(&self, id: &str) {
@@ -111,52 +112,64 @@ impl Uploads {
     /// Removes idle uploads.
     pub fn prune(&self, now: Instant) {
         self.sessions().retain(|_, session| {
-            let is_idle = now.saturating_duration_since(session.touched) >= IDLE_TIMEOUT;
+            let is_idle = now.saturating_duration_since(session.last_used) >= IDLE_TIMEOUT;
             !is_idle || session.upload.try_lock().is_err()
         });
     }
 
     /// Appends a body. Received bytes are retained even if the client disconnects.
-    pub async fn receive(&self, id: &str, open: LockedUpload, body: Body) -> Result<LockedUpload, RegistryError> {
+    pub async fn receive(&self, id: &str, locked: LockedUpload, body: Body) -> Result<LockedUpload, RegistryError> {
         let uploads = self.clone();
         let id = id.to_owned();
         // Use a separate task, because the request is cancelled with its connection.
-        let received = tokio::spawn(async move { uploads.take(&id, open, body).await });
+        let received = tokio::spawn(async move { uploads.append_body(&id, locked, body).await });
         received
             .await
             .map_err(|error| RegistryError::new(ErrorCode::Unavailable, format!("the upload task failed: {error}")))?
     }
 
-    async fn take(&self, id: &str, mut open: LockedUpload, mut body: Body) -> Result<LockedUpload, RegistryError> {
-        let mut pieces = Vec::<Bytes>::new();
+    async fn append_body(
+        &self,
+        id: &str,
+        mut locked: LockedUpload,
+        mut body: Body,
+    ) -> Result<LockedUpload, RegistryError> {
+        let mut chunks = Vec::<Bytes>::new();
         let mut bytes = 0;
         loop {
-            let broken = |reason: String| Some(Err(RegistryError::new(ErrorCode::BlobUploadInvalid, reason)));
+            let interrupted = |reason: String| Some(Err(RegistryError::new(ErrorCode::BlobUploadInvalid, reason)));
             let outcome = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
-                    let piece = frame.into_data().ok();
-                    bytes += piece.as_ref().map_or(0, Bytes::len);
-                    pieces.extend(piece);
+                    let chunk = frame.into_data().ok();
+                    bytes += chunk.as_ref().map_or(0, Bytes::len);
+                    chunks.extend(chunk);
                     None
                 }
                 Ok(None) => Some(Ok(())),
-                Ok(Some(Err(error))) => broken(format!("the body was interrupted: {error}")),
-                Err(_) => broken("timed out waiting for data; query the upload's offset and resume from there".into()),
+                Ok(Some(Err(error))) => interrupted(format!("the body was interrupted: {error}")),
+                Err(_) => {
+                    interrupted("timed out waiting for data; query the upload's offset and resume from there".into())
+                }
             };
 
-            if bytes >= PIECE_BYTES || outcome.is_some() {
-                open = self.write(id, open, std::mem::take(&mut pieces)).await?;
+            if bytes >= WRITE_BUFFER_BYTES || outcome.is_some() {
+                locked = self.write(id, locked, std::mem::take(&mut chunks)).await?;
                 bytes = 0;
             }
             if let Some(outcome) = outcome {
-                return outcome.map(|()| open);
+                return outcome.map(|()| locked);
             }
         }
     }
 
-    async fn write(&self, id: &str, mut open: LockedUpload, pieces: Vec<Bytes>) -> Result<LockedUpload, RegistryError> {
-        let mut upload = open.take().ok_or_else(|| unknown(id))?;
-        let added_bytes: usize = pieces.iter().map(Bytes::len).sum();
+    async fn write(
+        &self,
+        id: &str,
+        mut locked: LockedUpload,
+        chunks: Vec<Bytes>,
+    ) -> Result<LockedUpload, RegistryError> {
+        let mut upload = locked.take().ok_or_else(|| unknown_upload(id))?;
+        let added_bytes: usize = chunks.iter().map(Bytes::len).sum();
         if upload.bytes() + added_bytes as u64 > BLOB_BYTES_MAX {
             self.end(id);
             return Err(RegistryError::new(
@@ -169,15 +182,15 @@ impl Uploads {
             if added_bytes > 0 {
                 check_free_space(upload.store(), added_bytes)?;
             }
-            pieces.iter().try_for_each(|piece| upload.write(piece))?;
+            chunks.iter().try_for_each(|chunk| upload.write(chunk))?;
             Ok::<_, RegistryError>(upload)
         });
 
         match written.await {
-            Ok(Ok(upload)) => *open = Some(upload),
-            Ok(Err(failure)) => {
+            Ok(Ok(upload)) => *locked = Some(upload),
+            Ok(Err(error)) => {
                 self.end(id);
-                return Err(failure);
+                return Err(error);
             }
             Err(error) => {
                 return Err(RegistryError::new(ErrorCode::Unavailable, format!("the write task failed: {error}")));
@@ -185,9 +198,9 @@ impl Uploads {
         }
 
         if let Some(session) = self.sessions().get_mut(id) {
-            session.touched = Instant::now();
+            session.last_used = Instant::now();
         }
-        Ok(open)
+        Ok(locked)
     }
 }
 
