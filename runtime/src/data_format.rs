@@ -45,13 +45,14 @@ pub fn mark(dir: &Path) -> Result<()> {
     if check(dir)? {
         return Ok(());
     }
+
     let write = || -> io::Result<()> {
-        let _turn = crate::owned::lock_dir(dir)?;
-        let unfinished = dir.join(UNFINISHED);
-        let mut file = File::create(&unfinished)?;
+        let _lock = crate::owned::lock_dir(dir)?;
+        let temp_path = dir.join(UNFINISHED);
+        let mut file = File::create(&temp_path)?;
         file.write_all(format!("{CURRENT}\n").as_bytes())?;
         file.sync_all()?;
-        fs::rename(&unfinished, dir.join(FILE))?;
+        fs::rename(&temp_path, dir.join(FILE))?;
         File::open(dir)?.sync_all()
     };
     match write() {

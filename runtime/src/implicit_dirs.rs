@@ -25,14 +25,14 @@ const ANCESTOR: &[u8] = b"n";
 
 /// Opens a directory of a layer that is being unpacked. Missing ones are created and marked.
 pub fn create(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
-    let created = std::cell::Cell::new(false);
+    let has_created = std::cell::Cell::new(false);
     let dir = sys::create_dirs_in_root(root.as_raw_fd(), path, &|dir| {
-        created.set(true);
+        has_created.set(true);
         mark(dir, OsStr::new("."), IMPLICIT, 0);
         Ok(())
     })?;
 
-    if created.get() {
+    if has_created.get() {
         for ancestor in path.ancestors().skip(1) {
             let ancestor = sys::open_in_root(root.as_raw_fd(), ancestor, OFlag::O_PATH)?;
             mark(&ancestor, OsStr::new("."), ANCESTOR, libc::XATTR_CREATE);
@@ -75,7 +75,7 @@ pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()
 
 /// Each directory that is implicit in its top layer and differs in the nearest layer with an entry for it.
 fn inherited_dirs(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
-    let mut found = Vec::new();
+    let mut inherited = Vec::new();
     let mut pending = vec![(PathBuf::new(), layers)];
     while let Some((path, stack)) = pending.pop() {
         let marked = stack.iter().rev().skip(1).filter(|dir| sys::attribute(dir, MARK).is_some());
@@ -87,13 +87,13 @@ fn inherited_dirs(layers: Vec<PathBuf>) -> Vec<(PathBuf, Metadata)> {
             let owner = |metadata: &Metadata| (metadata.mode(), metadata.uid(), metadata.gid());
             let source = merged.iter().find(|(dir, _)| is_explicit(dir));
             if let Some((_, metadata)) = source.filter(|(_, metadata)| owner(metadata) != owner(&merged[0].1)) {
-                found.push((path.join(&name), metadata.clone()));
+                inherited.push((path.join(&name), metadata.clone()));
             }
 
             pending.push((path.join(&name), merged.into_iter().map(|(dir, _)| dir).collect()));
         }
     }
-    found
+    inherited
 }
 
 /// The directories that overlayfs merges for `name` in the merged directories `stack`.

@@ -41,18 +41,21 @@ impl Overlay<'_> {
         if self.plain {
             options.push_str(",redirect_dir=off,metacopy=off");
         }
-        let is_kept = self.own.is_some_and(|writable_dir| writable_dir.join("upper").is_symlink());
-        if is_kept {
+        let is_persistent = self.own.is_some_and(|writable_dir| writable_dir.join("upper").is_symlink());
+        if is_persistent {
             // An index would tie it to the inodes of the image's layers, which may be unpacked again.
             options.push_str(",index=off");
         }
 
-        let attempt = |options: &str| mount(Some("overlay"), root, Some("overlay"), flags, Some(options));
+        let mount_with = |options: &str| mount(Some("overlay"), root, Some("overlay"), flags, Some(options));
         // `volatile` (Linux 5.10) skips syncs, since most writable layers need not survive a reboot. Builds sync
         // theirs themselves.
         let volatile = format!("{options},volatile");
-        let quick = if writable_dir.is_some() && !is_kept { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
-        quick.or_else(|_| attempt(&options))?;
+        let is_mounted = writable_dir.is_some() && !is_persistent && mount_with(&volatile).is_ok();
+        if !is_mounted {
+            mount_with(&options)?;
+        }
+
         let Some(writable_dir) = self.own else { return Ok(()) };
         let layers = distinct(self.layers).into_iter().map(|layer| self.layers_dir.join(layer)).collect();
         crate::implicit_dirs::correct(layers, &writable_dir.join("upper"), root)
@@ -65,14 +68,14 @@ fn distinct(layers: &[String]) -> Vec<&str> {
     layers.iter().map(String::as_str).filter(|layer| seen.insert(*layer)).collect()
 }
 
-/// Mounts an overlay at the empty directory `place` and runs `work` on its root. It uses a thread with a private mount
-/// namespace, so no mount outlives the process. The umask is 022.
+/// Mounts an overlay at the empty directory `mount_point` and runs `work` on its root. It uses a thread with a private
+/// mount namespace, so no mount outlives the process. The umask is 022.
 ///
 /// # Errors
 /// Fails if the mount fails; this needs root.
 pub fn with_mounted<T: Send>(
     overlay: &Overlay<'_>,
-    place: &Path,
+    mount_point: &Path,
     work: impl FnOnce(&OwnedFd) -> T + Send,
 ) -> io::Result<T> {
     let with_mounted = || {
@@ -82,15 +85,15 @@ pub fn with_mounted<T: Send>(
         let none: Option<&str> = None;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
 
-        overlay.mount(place, MsFlags::MS_NODEV)?;
+        overlay.mount(mount_point, MsFlags::MS_NODEV)?;
         std::env::set_current_dir("/")?;
-        let root: OwnedFd = fs::File::open(place)?.into();
-        let done = work(&root);
+        let root: OwnedFd = fs::File::open(mount_point)?.into();
+        let result = work(&root);
 
         drop(root);
         // The upper layer is complete once this returns.
-        umount2(place, MntFlags::empty()).or_else(|_| umount2(place, MntFlags::MNT_DETACH))?;
-        Ok(done)
+        umount2(mount_point, MntFlags::empty()).or_else(|_| umount2(mount_point, MntFlags::MNT_DETACH))?;
+        Ok(result)
     };
 
     std::thread::scope(|scope| match scope.spawn(with_mounted).join() {

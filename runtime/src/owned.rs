@@ -24,7 +24,7 @@ impl ProcessDir {
     /// process.
     pub fn create_in(parent: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::Result<ProcessDir> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let _turn = lock_dir(parent)?;
+        let _parent_lock = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten() {
             if let Some(_abandoned) = lock_if_unowned(&entry.path())? {
                 let cleared = clear(&entry.path());
@@ -54,13 +54,13 @@ impl ProcessDir {
     /// Returns a lock that blocks new owners, or `None` if another owner exists.
     pub fn try_exclusive(&self) -> io::Result<Option<File>> {
         let Some(parent) = self.path.parent() else { return Ok(None) };
-        let turn = lock_dir(parent)?;
+        let parent_lock = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten().filter(|entry| entry.path() != self.path) {
             if lock_if_unowned(&entry.path())?.is_none() {
                 return Ok(None);
             }
         }
-        Ok(Some(turn))
+        Ok(Some(parent_lock))
     }
 }
 

@@ -40,8 +40,8 @@ pub fn reap_child() -> Option<(libc::pid_t, ExitStatus)> {
 
 /// Milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    since.as_millis() as u64
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    since_epoch.as_millis() as u64
 }
 
 /// Milliseconds since boot, time asleep included: the clock of leases (CLOCK_BOOTTIME).
@@ -108,15 +108,15 @@ pub fn create_in_root(root: RawFd, path: &Path, kind: EntryKind) -> io::Result<O
 type OnCreate<'a> = &'a dyn Fn(&OwnedFd) -> io::Result<()>;
 
 /// [`create_in_root`] for a directory, with a hook for each one that it creates.
-pub fn create_dirs_in_root(root: RawFd, path: &Path, created: OnCreate<'_>) -> io::Result<OwnedFd> {
-    create_in_root_at(root, path, EntryKind::Dir, Some(created), 0)
+pub fn create_dirs_in_root(root: RawFd, path: &Path, on_create: OnCreate<'_>) -> io::Result<OwnedFd> {
+    create_in_root_at(root, path, EntryKind::Dir, Some(on_create), 0)
 }
 
 fn create_in_root_at(
     root: RawFd,
     path: &Path,
     kind: EntryKind,
-    created: Option<OnCreate<'_>>,
+    on_create: Option<OnCreate<'_>>,
     depth: usize,
 ) -> io::Result<OwnedFd> {
     if depth > 16 {
@@ -133,7 +133,7 @@ fn create_in_root_at(
     for (index, part) in parts.iter().enumerate() {
         let is_last = index + 1 == parts.len();
         let parent = open_in_root(root, &prefix, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-        let before = prefix.clone();
+        let parent_path = prefix.clone();
         prefix.push(part);
         match open_in_root(root, &prefix, OFlag::O_PATH) {
             Ok(fd) if is_last => return Ok(fd),
@@ -151,9 +151,9 @@ fn create_in_root_at(
         };
         match result {
             Ok(()) => {
-                if let Some(created) = created {
+                if let Some(on_create) = on_create {
                     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-                    created(&nix::fcntl::openat(&parent, name, flags, Mode::empty())?)?;
+                    on_create(&nix::fcntl::openat(&parent, name, flags, Mode::empty())?)?;
                 }
             }
             Err(nix::Error::EEXIST) => {
@@ -162,12 +162,12 @@ fn create_in_root_at(
                     Err(nix::Error::EINVAL) => continue,
                     target => target?,
                 };
-                let mut next = if Path::new(&target).is_absolute() { PathBuf::new() } else { before };
+                let mut next = if Path::new(&target).is_absolute() { PathBuf::new() } else { parent_path };
                 next.push(Path::new(&target).strip_prefix("/").unwrap_or(Path::new(&target)));
                 for part in &parts[index + 1..] {
                     next.push(part);
                 }
-                return create_in_root_at(root, &next, kind, created, depth + 1);
+                return create_in_root_at(root, &next, kind, on_create, depth + 1);
             }
             Err(error) => return Err(error.into()),
         }
@@ -261,10 +261,12 @@ pub fn attach_tree(tree: &impl AsRawFd, target: &impl AsRawFd) -> io::Result<()>
 const EMPTY: &CStr = c"";
 
 /// Replaces `ENOSYS` with an error that names the required kernel version.
-fn explain_enosys(error: io::Error, call: &str, since: &str) -> io::Error {
+fn explain_enosys(error: io::Error, call: &str, kernel_version: &str) -> io::Error {
     match error.raw_os_error() {
         Some(libc::ENOSYS) => {
-            let text = format!("the kernel lacks {call} (added in Linux {since}): containers need Linux 5.12 or newer");
+            let text = format!(
+                "the kernel lacks {call} (added in Linux {kernel_version}): containers need Linux 5.12 or newer"
+            );
             io::Error::new(io::ErrorKind::Unsupported, text)
         }
         _ => error,
@@ -275,7 +277,7 @@ fn explain_enosys(error: io::Error, call: &str, since: &str) -> io::Error {
 /// Linux 5.8.
 pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
     // SAFETY: statx is plain data for which zeros are valid; path and result live for the call.
-    let number = unsafe {
+    let mount_id = unsafe {
         let mut stat: libc::statx = std::mem::zeroed();
         let result = libc::statx(fd.as_raw_fd(), EMPTY.as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_MNT_ID, &mut stat);
         check(result as libc::c_long)?;
@@ -284,7 +286,7 @@ pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
 
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     // proc_pid_mountinfo(5): id, parent, device, root, mount point, options, then optional fields up to a dash.
-    let line = mounts.lines().find(|line| line.split(' ').next() == Some(&number.to_string()));
+    let line = mounts.lines().find(|line| line.split(' ').next() == Some(&mount_id.to_string()));
     Ok(line.is_some_and(|line| {
         line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:"))
     }))

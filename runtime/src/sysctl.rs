@@ -16,7 +16,7 @@ pub enum Namespace {
 /// Converts a name to dotted form. As in sysctl(8), the first separator determines the form; converting swaps `/` and
 /// `.` (`net/ipv4/conf/eth0.100/mtu` is `net.ipv4.conf.eth0/100.mtu`).
 pub fn dotted(name: &str) -> String {
-    match name.find(['.', '/']).map(|at| name.as_bytes()[at]) {
+    match name.find(['.', '/']).map(|index| name.as_bytes()[index]) {
         Some(b'/') => swap_separators(name),
         _ => name.to_owned(),
     }
@@ -44,12 +44,12 @@ pub fn namespace(name: &str) -> Option<Namespace> {
 /// The path of a parameter. Fails unless it belongs to one of the pod's private namespaces.
 pub(crate) fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<PathBuf, String> {
     let name = dotted(name);
-    let shared = match namespace(&name) {
+    let is_shared = match namespace(&name) {
         None => return Err(format!("the kernel parameter {name} is not namespaced and cannot be set for a pod")),
         Some(Namespace::Network) => host_network,
         Some(Namespace::Ipc) => host_ipc,
     };
-    if shared {
+    if is_shared {
         return Err(format!("the kernel parameter {name} cannot be set: the pod shares that namespace with the host"));
     }
 

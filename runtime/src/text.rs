@@ -24,9 +24,9 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, _, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, _, ..] => utf16(bytes, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let at = error.utf8_error().valid_up_to();
-            let line = 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count();
-            invalid(format!("line {line} is not UTF-8 (byte {at} is {:#04x}, perhaps Latin-1)", bytes[at]))
+            let offset = error.utf8_error().valid_up_to();
+            let line = 1 + bytes[..offset].iter().filter(|byte| **byte == b'\n').count();
+            invalid(format!("line {line} is not UTF-8 (byte {offset} is {:#04x}, perhaps Latin-1)", bytes[offset]))
         })?,
     };
     Ok(text.trim_start_matches('\u{feff}').to_owned())

@@ -44,13 +44,13 @@ impl Trash {
     /// The directory cannot be created or listed.
     pub fn start(&self) -> io::Result<()> {
         private::dir(&self.dir)?;
-        let left = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path()).collect();
+        let leftovers = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path()).collect();
         let worker = self.worker.get_or_init(|| Worker {
             executor: Handle::current(),
             backlog: Arc::new(Semaphore::new(BACKLOG_MAX as usize)),
             busy: Arc::default(),
         });
-        worker.delete(left, worker.reserve());
+        worker.delete(leftovers, worker.reserve());
         Ok(())
     }
 

@@ -137,9 +137,9 @@ impl Decoder {
     /// One `recvmsg`. `Ok(0)` is the end of the stream; `WouldBlock` as usual.
     pub fn receive(&mut self, socket: RawFd) -> io::Result<usize> {
         let mut chunk = [0u8; 4096];
-        let mut space = nix::cmsg_space!([RawFd; 4]);
+        let mut control_buffer = nix::cmsg_space!([RawFd; 4]);
         let mut slices = [IoSliceMut::new(&mut chunk)];
-        let message = recvmsg::<()>(socket, &mut slices, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+        let message = recvmsg::<()>(socket, &mut slices, Some(&mut control_buffer), MsgFlags::MSG_CMSG_CLOEXEC)?;
 
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(fds) = control {

@@ -63,7 +63,7 @@ pub fn release() -> Result<()> {
         save(unit, &tree)?;
     }
 
-    tree.iter().rev().try_for_each(|(dir, settings)| switch(dir, '-', &settings.controllers))
+    tree.iter().rev().try_for_each(|(dir, settings)| set_controllers(dir, '-', &settings.controllers))
 }
 
 /// Restores the limits that [`release`] removed in the caller's unit. Returns whether there were any.
@@ -81,7 +81,7 @@ pub fn restore() -> Result<bool> {
         // container.
         fs::create_dir_all(dir).context(on("create cgroup", dir))?;
         settings.limits.iter().try_for_each(|(name, value)| write(&dir.join(name), value))?;
-        switch(dir, '+', &settings.controllers)?;
+        set_controllers(dir, '+', &settings.controllers)?;
     }
 
     fs::remove_file(&file).context(on("remove", &file))?;
@@ -99,25 +99,25 @@ fn load(file: &Path) -> Option<Tree> {
 fn save(unit: &Path, tree: &Tree) -> Result<()> {
     let file = saved_file(unit);
     // After an interrupted step the kernel holds only part of the settings, and the earlier file holds all.
-    let earlier = load(&file).unwrap_or_default();
-    let merged: BTreeMap<_, _> = tree.iter().chain(&earlier).collect();
+    let saved = load(&file).unwrap_or_default();
+    let merged: BTreeMap<_, _> = tree.iter().chain(&saved).collect();
 
-    let unfinished = file.with_extension("tmp");
+    let temp_path = file.with_extension("tmp");
     let store = || -> io::Result<()> {
         fs::create_dir_all(SAVED_DIR)?;
-        private::write(&unfinished, &serde_json::to_vec(&merged)?)?;
-        fs::rename(&unfinished, &file)
+        private::write(&temp_path, &serde_json::to_vec(&merged)?)?;
+        fs::rename(&temp_path, &file)
     };
     store().context(on("save the limits of pods to", &file))
 }
 
 /// Enables (`+`) or disables (`-`) controllers for the children of a cgroup.
-fn switch(dir: &Path, sign: char, controllers: &[String]) -> Result<()> {
+fn set_controllers(dir: &Path, sign: char, controllers: &[String]) -> Result<()> {
     controllers.iter().try_for_each(|name| write(&dir.join(SUBTREE_CONTROL), &format!("{sign}{name}")))
 }
 
-fn read_tree(top: &Path, tree: &mut Tree) {
-    let mut pending = vec![top.to_owned()];
+fn read_tree(root: &Path, tree: &mut Tree) {
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         pending.extend(subdirectories(&dir));
         tree.insert(dir.clone(), read_settings(&dir));

@@ -34,7 +34,7 @@ pub(super) struct Layout {
 /// The properties of the v2 mount point that determine the layout.
 struct UnifiedRoot {
     controllers: String,
-    writable: bool,
+    is_writable: bool,
 }
 
 impl Layout {
@@ -42,7 +42,7 @@ impl Layout {
         let (mounts, membership) = read_proc()?;
         Layout::choose(&mounts, &membership, |dir| UnifiedRoot {
             controllers: fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default(),
-            writable: access(dir, AccessFlags::W_OK).is_ok(),
+            is_writable: access(dir, AccessFlags::W_OK).is_ok(),
         })
     }
 
@@ -51,11 +51,15 @@ impl Layout {
         let mut missing = Vec::new();
         if let Some(mount) = mounts.iter().find(|mount| mount.unified) {
             let root = inspect(&mount.point);
-            let is_missing = |name: &&str| !root.controllers.split_whitespace().any(|have| have == *name);
+            let is_missing = |name: &&str| !root.controllers.split_whitespace().any(|available| available == *name);
             missing = V2_CONTROLLERS.into_iter().filter(is_missing).collect();
             if missing.is_empty() {
                 // Some container managers mount the hierarchy read-only, except for the container's own cgroup.
-                let dir = if root.writable { mount.point.clone() } else { mount.point.join(mount.own(membership, "")) };
+                let dir = if root.is_writable {
+                    mount.point.clone()
+                } else {
+                    mount.point.join(mount.own_cgroup(membership, ""))
+                };
                 let group = Cgroup { unified: true, dirs: vec![(String::new(), dir)] };
                 return Ok(Layout { root: group.clone(), base: group });
             }
@@ -67,11 +71,11 @@ impl Layout {
             else {
                 continue;
             };
-            let base = mount.point.join(outside_units(mount.own(membership, controller)));
+            let base = mount.point.join(strip_systemd_units(mount.own_cgroup(membership, controller)));
             layout.root.dirs.push((controller.into(), mount.point.clone()));
             layout.base.dirs.push((controller.into(), base));
         }
-        if layout.base.dirs.is_empty() { Err(unusable(&missing)) } else { Ok(layout) }
+        if layout.base.dirs.is_empty() { Err(no_cgroups_error(&missing)) } else { Ok(layout) }
     }
 }
 
@@ -79,7 +83,7 @@ impl Layout {
 pub(super) fn own_unified() -> Result<Option<PathBuf>> {
     let (mounts, membership) = read_proc()?;
     let mount = mounts.lines().filter_map(CgroupMount::parse).find(|mount| mount.unified);
-    Ok(mount.map(|mount| mount.point.join(mount.own(&membership, ""))))
+    Ok(mount.map(|mount| mount.point.join(mount.own_cgroup(&membership, ""))))
 }
 
 fn read_proc() -> Result<(String, String)> {
@@ -89,7 +93,7 @@ fn read_proc() -> Result<(String, String)> {
 }
 
 /// Removes the systemd units at the end of a cgroup path.
-fn outside_units(mut path: PathBuf) -> PathBuf {
+fn strip_systemd_units(mut path: PathBuf) -> PathBuf {
     while path.extension().is_some_and(|kind| kind == "service" || kind == "scope" || kind == "slice") {
         path.pop();
     }
@@ -97,7 +101,7 @@ fn outside_units(mut path: PathBuf) -> PathBuf {
 }
 
 /// The error for a host without usable cgroups. `missing` lists the controllers that its version 2 hierarchy lacks.
-fn unusable(missing: &[&str]) -> Error {
+fn no_cgroups_error(missing: &[&str]) -> Error {
     let reason = match missing {
         [] => "no cgroup file system is mounted; mount one at /sys/fs/cgroup".to_owned(),
         _ => {
@@ -123,34 +127,35 @@ struct CgroupMount {
 impl CgroupMount {
     /// Parses a line of /proc/self/mountinfo (proc_pid_mountinfo(5)) if it is a cgroup mount.
     fn parse(line: &str) -> Option<CgroupMount> {
-        let (left, right) = line.split_once(" - ")?;
-        let left: Vec<&str> = left.split(' ').collect();
-        let right: Vec<&str> = right.split(' ').collect();
-        let kind = *right.first()?;
+        let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
+        let mount_fields: Vec<&str> = mount_fields.split(' ').collect();
+        let filesystem_fields: Vec<&str> = filesystem_fields.split(' ').collect();
+        let kind = *filesystem_fields.first()?;
         if kind != "cgroup" && kind != "cgroup2" {
             return None;
         }
 
         Some(CgroupMount {
             unified: kind == "cgroup2",
-            root: (*left.get(3)?).into(),
-            point: PathBuf::from(*left.get(4)?),
-            options: right.get(2)?.split(',').map(str::to_owned).collect(),
+            root: (*mount_fields.get(3)?).into(),
+            point: PathBuf::from(*mount_fields.get(4)?),
+            options: filesystem_fields.get(2)?.split(',').map(str::to_owned).collect(),
         })
     }
 
     /// The caller's cgroup relative to the mount point, from /proc/self/cgroup. Empty if it is outside the mount.
-    fn own(&self, proc_cgroup: &str, controller: &str) -> PathBuf {
+    fn own_cgroup(&self, proc_cgroup: &str, controller: &str) -> PathBuf {
         let path = proc_cgroup.lines().find_map(|line| {
             let (names, path) = line.split_once(':')?.1.split_once(':')?;
             names.split(',').any(|name| name == controller).then_some(path)
         });
-        let below = path.and_then(|path| Path::new(path).strip_prefix(&self.root).ok());
-        let mut below = below.filter(|below| !below.starts_with("..")).map(Path::to_owned).unwrap_or_default();
-        if below.ends_with(LEAF) {
-            below.pop();
+        let relative = path.and_then(|path| Path::new(path).strip_prefix(&self.root).ok());
+        let mut relative =
+            relative.filter(|relative| !relative.starts_with("..")).map(Path::to_owned).unwrap_or_default();
+        if relative.ends_with(LEAF) {
+            relative.pop();
         }
-        below
+        relative
     }
 }
 
@@ -160,14 +165,14 @@ mod tests {
 
     const UNIFIED: &str = "26 20 0:23 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate";
 
-    fn choose(mounts: &str, own: &str, controllers: &str, writable: bool) -> Result<Layout> {
-        Layout::choose(mounts, own, |_| UnifiedRoot { controllers: controllers.into(), writable })
+    fn choose(mounts: &str, own: &str, controllers: &str, is_writable: bool) -> Result<Layout> {
+        Layout::choose(mounts, own, |_| UnifiedRoot { controllers: controllers.into(), is_writable })
     }
 
     #[test]
     fn version_2_tree_is_outside_the_callers_cgroup() {
-        let check = |own: &str, writable: bool, expect: &str| {
-            let layout = choose(UNIFIED, own, "cpuset cpu io memory pids", writable).unwrap();
+        let check = |own: &str, is_writable: bool, expect: &str| {
+            let layout = choose(UNIFIED, own, "cpuset cpu io memory pids", is_writable).unwrap();
             assert_eq!(layout.base.dirs, [(String::new(), PathBuf::from(expect))], "{own}");
         };
         check("0::/system.slice/skiff-agent.service", true, "/sys/fs/cgroup");

@@ -85,10 +85,10 @@ impl Cgroup {
     /// On v2, enables the controllers for child cgroups.
     pub fn enable_controllers(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|_| self.unified) {
-            let have = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
+            let available = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
             // Skiff sets no cpuset, but container runtimes inside pods require the controller.
-            let wanted = V2_CONTROLLERS.iter().chain(&["cpuset", "hugetlb", "io"]);
-            for controller in wanted.filter(|name| have.split_whitespace().any(|have| have == **name)) {
+            let controllers = V2_CONTROLLERS.iter().chain(&["cpuset", "hugetlb", "io"]);
+            for controller in controllers.filter(|name| available.split_whitespace().any(|entry| entry == **name)) {
                 write(&dir.join("cgroup.subtree_control"), &format!("+{controller}"))?;
             }
         }
@@ -115,37 +115,37 @@ impl Cgroup {
     }
 
     /// Applies resource limits.
-    pub fn limit(&self, wanted: &Resources) -> Result<()> {
-        let period = if wanted.cpu_period_us == 0 { 100_000 } else { wanted.cpu_period_us };
+    pub fn limit(&self, resources: &Resources) -> Result<()> {
+        let period = if resources.cpu_period_us == 0 { 100_000 } else { resources.cpu_period_us };
         for (controller, dir) in &self.dirs {
             let set = |file: &str, value: String| write(&dir.join(file), &value);
-            if wanted.cpu_shares > 0 && controller.is_empty() {
-                set("cpu.weight", weight(wanted.cpu_shares).to_string())?;
+            if resources.cpu_shares > 0 && controller.is_empty() {
+                set("cpu.weight", weight(resources.cpu_shares).to_string())?;
             }
-            if wanted.cpu_shares > 0 && controller == "cpu" {
-                set("cpu.shares", wanted.cpu_shares.max(2).to_string())?;
+            if resources.cpu_shares > 0 && controller == "cpu" {
+                set("cpu.shares", resources.cpu_shares.max(2).to_string())?;
             }
 
-            if wanted.cpu_quota_us > 0 && controller.is_empty() {
-                set("cpu.max", format!("{} {period}", wanted.cpu_quota_us.max(1000)))?;
+            if resources.cpu_quota_us > 0 && controller.is_empty() {
+                set("cpu.max", format!("{} {period}", resources.cpu_quota_us.max(1000)))?;
             }
-            if wanted.cpu_quota_us > 0 && controller == "cpu" {
+            if resources.cpu_quota_us > 0 && controller == "cpu" {
                 set("cpu.cfs_period_us", period.to_string())?;
-                set("cpu.cfs_quota_us", wanted.cpu_quota_us.max(1000).to_string())?;
+                set("cpu.cfs_quota_us", resources.cpu_quota_us.max(1000).to_string())?;
             }
 
-            if wanted.memory_bytes > 0 && controller.is_empty() {
-                set("memory.max", wanted.memory_bytes.to_string())?;
+            if resources.memory_bytes > 0 && controller.is_empty() {
+                set("memory.max", resources.memory_bytes.to_string())?;
                 write_if_present(&dir.join("memory.swap.max"), "0")?;
             }
-            if wanted.memory_bytes > 0 && controller == "memory" {
-                limit_memory_v1(dir, Some(wanted.memory_bytes))?;
+            if resources.memory_bytes > 0 && controller == "memory" {
+                limit_memory_v1(dir, Some(resources.memory_bytes))?;
             }
-            if wanted.memory_high_bytes > 0 && controller.is_empty() {
-                set("memory.high", wanted.memory_high_bytes.to_string())?;
+            if resources.memory_high_bytes > 0 && controller.is_empty() {
+                set("memory.high", resources.memory_high_bytes.to_string())?;
             }
 
-            for (page_bytes, bytes) in wanted.huge_pages.iter().filter(|_| controller.is_empty()) {
+            for (page_bytes, bytes) in resources.huge_pages.iter().filter(|_| controller.is_empty()) {
                 // With `rsvd.max`, a program fails when it maps pages instead of getting a signal when it touches them.
                 for file in ["max", "rsvd.max"] {
                     let written = set(&format!("hugetlb.{}.{file}", page_name(*page_bytes)), bytes.to_string());
@@ -156,8 +156,8 @@ impl Cgroup {
                 }
             }
 
-            if wanted.pids > 0 && (controller.is_empty() || controller == "pids") {
-                set("pids.max", wanted.pids.to_string())?;
+            if resources.pids > 0 && (controller.is_empty() || controller == "pids") {
+                set("pids.max", resources.pids.to_string())?;
             }
         }
         Ok(())
@@ -170,26 +170,26 @@ impl Cgroup {
     }
 
     /// Replaces the CPU and memory limits, removing those that are now unset.
-    pub fn resize(&self, wanted: &Resources) -> Result<()> {
-        self.limit(&Resources { pids: 0, ..wanted.clone() })?;
+    pub fn resize(&self, resources: &Resources) -> Result<()> {
+        self.limit(&Resources { pids: 0, ..resources.clone() })?;
         for (controller, dir) in &self.dirs {
-            let lift = |file: &str, value: &str| write(&dir.join(file), value);
-            if self.unified && wanted.memory_high_bytes == 0 {
-                lift("memory.high", "max")?;
+            let set = |file: &str, value: &str| write(&dir.join(file), value);
+            if self.unified && resources.memory_high_bytes == 0 {
+                set("memory.high", "max")?;
             }
 
             match controller.as_str() {
-                "" if wanted.cpu_quota_us == 0 => lift("cpu.max", "max 100000")?,
-                "cpu" if wanted.cpu_quota_us == 0 => lift("cpu.cfs_quota_us", "-1")?,
+                "" if resources.cpu_quota_us == 0 => set("cpu.max", "max 100000")?,
+                "cpu" if resources.cpu_quota_us == 0 => set("cpu.cfs_quota_us", "-1")?,
                 _ => {}
             }
 
             match controller.as_str() {
-                "" if wanted.memory_bytes == 0 => {
-                    lift("memory.max", "max")?;
+                "" if resources.memory_bytes == 0 => {
+                    set("memory.max", "max")?;
                     write_if_present(&dir.join("memory.swap.max"), "max")?;
                 }
-                "memory" if wanted.memory_bytes == 0 => limit_memory_v1(dir, None)?,
+                "memory" if resources.memory_bytes == 0 => limit_memory_v1(dir, None)?,
                 _ => {}
             }
         }
@@ -211,16 +211,16 @@ impl Cgroup {
 
         let membership = fs::read_to_string(format!("/proc/{member}/cgroup")).unwrap_or_default();
         match self.find("").and_then(|dir| nested_path(dir, &membership)) {
-            Some(below) => self.child(below).enter(),
+            Some(nested) => self.child(nested).enter(),
             None => Err(error),
         }
     }
 
     /// PIDs in this cgroup and below it, in the caller's PID namespace (others show as 0 and are omitted).
     pub fn pids(&self) -> Vec<i32> {
-        let Some((_, top)) = self.dirs.iter().find(|(_, dir)| dir.exists()) else { return Vec::new() };
+        let Some((_, root)) = self.dirs.iter().find(|(_, dir)| dir.exists()) else { return Vec::new() };
 
-        let lists = subtree(top).into_iter().filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
+        let lists = subtree(root).into_iter().filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
         let text: String = lists.collect();
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }
@@ -264,28 +264,29 @@ impl Cgroup {
     ///
     /// # Errors
     /// The host has no freezer, or the cgroup rejects the change.
-    pub fn freeze(&self, frozen: bool) -> Result<()> {
+    pub fn freeze(&self, should_freeze: bool) -> Result<()> {
         let dir = self.find("freezer").ok_or(io::Error::from(io::ErrorKind::NotFound));
         let dir = dir.context(|| "find the cgroup freezer".into())?;
         if self.unified {
-            write(&dir.join("cgroup.freeze"), if frozen { "1" } else { "0" })
+            write(&dir.join("cgroup.freeze"), if should_freeze { "1" } else { "0" })
         } else {
-            write(&dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" })
+            write(&dir.join("freezer.state"), if should_freeze { "FROZEN" } else { "THAWED" })
         }
     }
 
     /// Whether all processes have stopped after [`Cgroup::freeze`].
     pub fn is_frozen(&self) -> bool {
-        let (file, line) = if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
+        let (file, frozen_line) =
+            if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         let state = self.find("freezer").and_then(|dir| fs::read_to_string(dir.join(file)).ok());
-        state.is_some_and(|state| state.lines().any(|found| found == line))
+        state.is_some_and(|state| state.lines().any(|line| line == frozen_line))
     }
 
     /// Freezes or thaws every cgroup right below this one.
     ///
     /// # Errors
     /// The host has no freezer, or a cgroup that still exists rejects the change.
-    pub fn freeze_children(&self, frozen: bool) -> Result<()> {
+    pub fn freeze_children(&self, should_freeze: bool) -> Result<()> {
         if self.find("freezer").is_none() {
             return Err(io::Error::from(io::ErrorKind::NotFound)).context(|| "find the cgroup freezer".into());
         }
@@ -293,7 +294,7 @@ impl Cgroup {
         let mut result = Ok(());
         for child in self.children() {
             if let Some(dir) = child.find("freezer")
-                && let Err(error) = child.freeze(frozen)
+                && let Err(error) = child.freeze(should_freeze)
                 && dir.exists()
             {
                 result = Err(error);
@@ -321,10 +322,11 @@ impl Cgroup {
         if self.dirs.iter().all(|(_, dir)| fs::remove_dir(dir).is_ok()) {
             return Ok(());
         }
+
         self.children().iter().try_for_each(Cgroup::destroy)?;
         let deadline = Instant::now() + Duration::from_secs(2);
         for (_, dir) in &self.dirs {
-            let mut pause = Duration::from_micros(200);
+            let mut backoff = Duration::from_micros(200);
             loop {
                 match fs::remove_dir(dir) {
                     Ok(()) => break,
@@ -334,8 +336,8 @@ impl Cgroup {
                     }
                     Err(_) => {
                         self.kill();
-                        std::thread::sleep(pause);
-                        pause = (pause * 2).min(Duration::from_millis(50));
+                        std::thread::sleep(backoff);
+                        backoff = (backoff * 2).min(Duration::from_millis(50));
                     }
                 }
             }
@@ -394,19 +396,19 @@ impl Cgroup {
         let stat = |controller: &str, key: &str| {
             self.find(controller).map_or(0, |dir| read_keyed(&dir.join(format!("{controller}.stat")), key))
         };
-        let [rss, cache, limit] = if self.unified {
+        let [rss_key, cache_key, limit_file] = if self.unified {
             ["anon", "file", "memory.max"]
         } else {
             ["total_rss", "total_cache", "memory.limit_in_bytes"]
         };
-        let limit = self.find("memory").map(|dir| read_number(&dir.join(limit)));
+        let limit = self.find("memory").map(|dir| read_number(&dir.join(limit_file)));
         let swap = || self.find("memory").map_or(0, |dir| read_number(&dir.join("memory.swap.current")));
 
         DetailedStats {
             swap_bytes: if self.unified { swap() } else { stat("memory", "total_swap") },
             io_stat: self.find("io").and_then(|dir| fs::read_to_string(dir.join("io.stat")).ok()).unwrap_or_default(),
-            rss_bytes: stat("memory", rss),
-            cache_bytes: stat("memory", cache),
+            rss_bytes: stat("memory", rss_key),
+            cache_bytes: stat("memory", cache_key),
             // v1 reports "unlimited" as its maximum value.
             memory_limit_bytes: limit.filter(|bytes| *bytes < 1 << 62).unwrap_or(0),
             oom_kills: self.oom_kills(),
@@ -439,9 +441,9 @@ impl Cgroup {
 }
 
 /// A cgroup's directory and all directories below it.
-fn subtree(top: &Path) -> Vec<PathBuf> {
+fn subtree(root: &Path) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
-    let mut pending = vec![top.to_owned()];
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         // A directory without subdirectories has two links, which saves listing it.
         if dir.metadata().is_ok_and(|metadata| metadata.nlink() != 2) {
@@ -476,8 +478,8 @@ fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
     }
 
     // The kernel rejects a memory limit above the combined one, even between two writes.
-    let grows = bytes.is_none_or(|bytes| bytes > read_number(&with_swap));
-    let order = if grows { [with_swap, memory] } else { [memory, with_swap] };
+    let is_increase = bytes.is_none_or(|bytes| bytes > read_number(&with_swap));
+    let order = if is_increase { [with_swap, memory] } else { [memory, with_swap] };
     order.iter().try_for_each(|file| write(file, &value))
 }
 

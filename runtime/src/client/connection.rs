@@ -20,19 +20,19 @@ pub struct Connection {
 impl Connection {
     /// Connects and sends the request. Descriptors are duplicated to the helper and stay open in the caller.
     pub async fn request(pod: &str, dir: &Path, request: &Request, fds: &[RawFd]) -> Result<Connection> {
-        let gone = |cause: io::Error| Error::HelperGone { pod: pod.to_owned(), cause: cause.to_string() };
+        let helper_gone = |cause: io::Error| Error::HelperGone { pod: pod.to_owned(), cause: cause.to_string() };
         let stream = wire::connect(dir).and_then(|stream| {
             stream.set_nonblocking(true)?;
             UnixStream::from_std(stream)
         });
-        let stream = stream.map_err(gone)?;
+        let stream = stream.map_err(helper_gone)?;
 
         let frame = wire::encode(request).map_err(|error| Error::Protocol(format!("encode the request: {error}")))?;
         let mut sent = 0;
         while sent < frame.len() {
             let fds = if sent == 0 { fds } else { &[] };
-            let step = stream.async_io(Interest::WRITABLE, || wire::send(stream.as_raw_fd(), &frame[sent..], fds));
-            sent += step.await.map_err(gone)?;
+            let sending = stream.async_io(Interest::WRITABLE, || wire::send(stream.as_raw_fd(), &frame[sent..], fds));
+            sent += sending.await.map_err(helper_gone)?;
         }
 
         Ok(Connection { pod: pod.to_owned(), stream, decoder: Decoder::default() })
@@ -41,9 +41,9 @@ impl Connection {
     /// The next reply and the descriptors passed with it.
     pub async fn reply(&mut self) -> Result<(Reply, Vec<OwnedFd>)> {
         let pod = self.pod.clone();
-        let gone = move |cause: io::Error| Error::HelperGone { pod: pod.clone(), cause: cause.to_string() };
+        let helper_gone = move |cause: io::Error| Error::HelperGone { pod: pod.clone(), cause: cause.to_string() };
         loop {
-            if let Some(reply) = self.decoder.take::<Reply>().map_err(&gone)? {
+            if let Some(reply) = self.decoder.take::<Reply>().map_err(&helper_gone)? {
                 let fds = std::mem::take(&mut self.decoder.fds);
                 return match reply {
                     Reply::Failed(reason) => Err(Error::Helper(reason)),
@@ -53,10 +53,12 @@ impl Connection {
 
             let stream = &self.stream;
             let decoder = &mut self.decoder;
-            let count =
-                stream.async_io(Interest::READABLE, || decoder.receive(stream.as_raw_fd())).await.map_err(&gone)?;
+            let count = stream
+                .async_io(Interest::READABLE, || decoder.receive(stream.as_raw_fd()))
+                .await
+                .map_err(&helper_gone)?;
             if count == 0 {
-                return Err(gone(io::ErrorKind::UnexpectedEof.into()));
+                return Err(helper_gone(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }

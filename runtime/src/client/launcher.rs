@@ -42,22 +42,22 @@ impl Launcher {
         Launcher { state_dir, spawner: Mutex::default() }
     }
 
-    /// Starts the helper of the pod in `dir` and waits until it is ready. `meanwhile` runs while the helper sets up.
+    /// Starts the helper of the pod in `dir` and waits until it is ready. `prepare` runs while the helper sets up.
     pub fn launch(
         &self,
         dir: &Path,
         config: &HelperConfig,
-        meanwhile: impl FnOnce() -> Result<()>,
+        prepare: impl FnOnce() -> Result<()>,
     ) -> Result<HelperProcess> {
         let context = || format!("start the helper of pod {}", config.spec.id);
         let log_path = dir.join("helper.log");
         let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
 
         let pending = self.request(dir, config, &log);
-        let prepared = meanwhile();
-        let forked = pending.and_then(|pending| self.forked(pending)).or_else(|error| match error.kind() {
+        let prepared = prepare();
+        let forked = pending.and_then(|pending| self.wait_for_fork(pending)).or_else(|error| match error.kind() {
             // The spawner has died without forking.
-            io::ErrorKind::UnexpectedEof => self.forked(self.request(dir, config, &log)?),
+            io::ErrorKind::UnexpectedEof => self.wait_for_fork(self.request(dir, config, &log)?),
             _ => Err(error),
         });
         let (helper, status) = forked.context(context)?;
@@ -81,6 +81,7 @@ impl Launcher {
         let frame = wire::encode(&SpawnRequest { dir: dir.to_owned(), needs_network })?;
         let (parent_end, child_end) = UnixStream::pair()?;
         parent_end.set_read_timeout(Some(READY_TIMEOUT))?;
+
         let mut current = self.spawner();
         let spawner = current.take().map_or_else(|| Spawner::start(&self.state_dir, dir, config), Ok)?;
         let pid = spawner.process.id();
@@ -90,12 +91,19 @@ impl Launcher {
     }
 
     /// Waits for the helper's PID. A spawner that has exited or hangs is dropped.
-    fn forked(&self, (spawner, mut status): (u32, UnixStream)) -> io::Result<(Option<HelperProcess>, UnixStream)> {
+    fn wait_for_fork(
+        &self,
+        (spawner_pid, mut status): (u32, UnixStream),
+    ) -> io::Result<(Option<HelperProcess>, UnixStream)> {
         let mut pid = [0; 4];
-        let read = status.read_exact(&mut pid);
-        read.inspect_err(|_| drop(self.spawner().take_if(|current| current.process.id() == spawner)))?;
+        if let Err(error) = status.read_exact(&mut pid) {
+            drop(self.spawner().take_if(|current| current.process.id() == spawner_pid));
+            return Err(error);
+        }
+
         let pid = i32::from_ne_bytes(pid);
-        Ok(((pid > 0).then(|| HelperProcess(Pid::from_raw(pid))), status))
+        let helper = (pid > 0).then(|| HelperProcess(Pid::from_raw(pid)));
+        Ok((helper, status))
     }
 }
 

@@ -14,8 +14,8 @@ pub(super) struct ConcurrencyLimiter(Semaphore);
 
 impl Default for ConcurrencyLimiter {
     fn default() -> ConcurrencyLimiter {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        ConcurrencyLimiter(Semaphore::new(processors * PERMITS_PER_CPU))
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        ConcurrencyLimiter(Semaphore::new(cpus * PERMITS_PER_CPU))
     }
 }
 

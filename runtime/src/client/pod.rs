@@ -66,12 +66,12 @@ impl Pod {
         dir: PathBuf,
         config: HelperConfig,
         child: Option<HelperProcess>,
-        alive: bool,
+        is_alive: bool,
     ) -> Pod {
-        let (state, _) = watch::channel(PodState { gone: !alive, ..PodState::default() });
+        let (state, _) = watch::channel(PodState { gone: !is_alive, ..PodState::default() });
         let shared = Shared { runtime, dir, config, child: Mutex::new(child), pins: Mutex::default(), state };
         let pod = Pod { shared: Arc::new(shared) };
-        if alive {
+        if is_alive {
             tokio::spawn(watch_helper(Arc::downgrade(&pod.shared)));
         }
         pod
@@ -108,8 +108,8 @@ impl Pod {
 
     /// Maps a path in the helper's mount namespace (such as a memory volume) to one that this process can open.
     pub fn through_helper(&self, path: &Path) -> Result<PathBuf> {
-        let below = path.strip_prefix("/").unwrap_or(path);
-        Ok(PathBuf::from(format!("/proc/{}/root", self.helper_pid()?)).join(below))
+        let relative = path.strip_prefix("/").unwrap_or(path);
+        Ok(PathBuf::from(format!("/proc/{}/root", self.helper_pid()?)).join(relative))
     }
 
     /// The state last reported by the helper.
@@ -211,18 +211,20 @@ impl Pod {
             }
             reply = resumed?;
         }
+
         let pid = match reply {
             (Reply::Started { pid }, _) => pid,
             (other, _) => {
                 return Err(Error::Protocol(format!("unexpected reply from the helper to a start request: {other:?}")));
             }
         };
+
         // Ensures that the next state the caller reads includes the container.
-        let is_known = |state: &PodState| {
+        let has_started = |state: &PodState| {
             state.gone
                 || state.containers.iter().any(|container| container.id == id && container.phase != Phase::Starting)
         };
-        let _ = self.watch().wait_for(is_known).await;
+        let _ = self.watch().wait_for(has_started).await;
 
         let poststart = move || hooks.run(HookStage::Poststart, Some(pid)).map_err(Error::Hook);
         if has_hooks && let Err(error) = blocking(poststart).await {
@@ -246,11 +248,13 @@ impl Pod {
                 image_volumes = pins[0].volumes()?;
             }
         }
+
         for mount in spec.mounts.iter_mut().filter(|mount| !mount.image.is_empty()) {
             let pin = images.pin(&mount.image)?;
             mount.layers = pin.layers();
             pins.push(pin);
         }
+
         let dir = self.container_dir(&spec.id);
         fs::create_dir_all(&dir).context(on("make", &dir))?;
         let file = dir.join(SPEC_FILE);
@@ -300,7 +304,7 @@ impl Pod {
             return Ok(ExecSession { io, connection });
         }
 
-        let (stdin_end, stdin_ours) = if stdin {
+        let (stdin_end, stdin_writer) = if stdin {
             let (end, writer) = streams::input().context(context)?;
             (end, Some(writer))
         } else {
@@ -314,7 +318,7 @@ impl Pod {
         drop((stdin_end, stdout_end, stderr_end));
         connection.reply().await?;
 
-        let io = ExecIo { stdin: stdin_ours, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
+        let io = ExecIo { stdin: stdin_writer, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
         Ok(ExecSession { io, connection })
     }
 
@@ -330,9 +334,9 @@ impl Pod {
 
         let (_, fds) = connection.reply().await?;
         let mut io = ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
-        let tty = streams::is_terminal(fds.first());
+        let is_terminal = streams::is_terminal(fds.first());
         match fds.into_iter().next() {
-            Some(master) if tty => {
+            Some(master) if is_terminal => {
                 let terminal = streams::Terminal::new(master).context(|| "open a terminal".into())?;
                 io.stdin = Some(Box::new(terminal.clone()));
                 io.terminal = Some(terminal);
@@ -372,10 +376,10 @@ impl Pod {
 
     /// Lets the containers run without a lease. A helper from before 0.2.0 cannot be given one again.
     pub async fn release_lease(&self) -> Result<()> {
-        const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+        const CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
         self.synced().await;
         match self.state() {
-            PodState { lease: None, synced: true, .. } => self.set_lease(A_CENTURY_MS, false).await,
+            PodState { lease: None, synced: true, .. } => self.set_lease(CENTURY_MS, false).await,
             _ => self.send_request(&Request::Release, &[]).await?.reply().await.map(drop),
         }
     }
@@ -522,6 +526,6 @@ async fn watch_helper(pod: std::sync::Weak<Shared>) {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|cause| Error::Task { what: "a runtime task failed", cause })?
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|cause| Error::Task { what: "a runtime task failed", cause })?
 }

@@ -32,8 +32,9 @@ impl QosClasses {
         }
 
         let pods = classes.entry(pod.class.clone()).or_default();
-        let before = if shares > SHARES_MIN { pods.insert(pod.id.clone(), shares) } else { pods.remove(&pod.id) };
-        if is_new || shares > SHARES_MIN || before.is_some() {
+        let previous_shares =
+            if shares > SHARES_MIN { pods.insert(pod.id.clone(), shares) } else { pods.remove(&pod.id) };
+        if is_new || shares > SHARES_MIN || previous_shares.is_some() {
             let cpu_shares = pods.values().sum::<u64>().clamp(SHARES_MIN, SHARES_MAX);
             group.limit(&Resources { cpu_shares, ..Resources::default() })?;
         }

@@ -126,6 +126,7 @@ impl Runtime {
         if !spec.class.is_empty() {
             check_name("class", &spec.class)?;
         }
+
         let runtime = self.clone();
         let _permit = self.inner.limiter.acquire().await;
         let created = tokio::task::spawn_blocking(move || runtime.create_pod_blocking(spec)).await;
@@ -183,17 +184,17 @@ impl Runtime {
     /// Recovers every pod in the state directory, alive or not. Containers of dead pods are killed immediately.
     pub async fn recover(&self) -> Result<Vec<RecoveredPod>> {
         let runtime = self.clone();
-        let found = tokio::task::spawn_blocking(move || runtime.find_pods()).await;
-        let found = found.map_err(|cause| Error::Task { what: "list pods", cause })??;
+        let stored_pods = tokio::task::spawn_blocking(move || runtime.find_pods()).await;
+        let stored_pods = stored_pods.map_err(|cause| Error::Task { what: "list pods", cause })??;
 
         // Runs concurrently, so that a stopped helper does not delay another pod's lease renewal.
-        let revive = |pod| {
+        let spawn_recovery = |pod| {
             let runtime = self.clone();
-            tokio::spawn(async move { runtime.revive(pod).await })
+            tokio::spawn(async move { runtime.recover_stored(pod).await })
         };
 
         let mut pods = Vec::new();
-        for task in found.into_iter().map(revive).collect::<Vec<_>>() {
+        for task in stored_pods.into_iter().map(spawn_recovery).collect::<Vec<_>>() {
             pods.push(task.await.map_err(|cause| Error::Task { what: "recover a pod", cause })?);
         }
         Ok(pods)
@@ -204,11 +205,11 @@ impl Runtime {
         let dir = self.pod_dir(id);
         let config = read_json::<HelperConfig>(&dir.join(CONFIG_FILE))?;
         let containers = containers_in(&dir);
-        Some(self.revive(StoredPod { dir, config, containers }).await)
+        Some(self.recover_stored(StoredPod { dir, config, containers }).await)
     }
 
     /// Creates the handle for a stored pod, first killing what is left of a dead one.
-    async fn revive(&self, StoredPod { dir, config, containers }: StoredPod) -> RecoveredPod {
+    async fn recover_stored(&self, StoredPod { dir, config, containers }: StoredPod) -> RecoveredPod {
         let is_alive = crate::wire::connect(&dir).is_ok();
 
         // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
@@ -231,7 +232,7 @@ impl Runtime {
     }
 
     fn find_pods(&self) -> Result<Vec<StoredPod>> {
-        let mut found = Vec::new();
+        let mut stored_pods = Vec::new();
         for dir in directories(&self.inner.config.state_dir.join("pods"))? {
             let Some(config) = read_json::<HelperConfig>(&dir.join(CONFIG_FILE)) else {
                 // The directory was created, but nothing was started.
@@ -239,9 +240,9 @@ impl Runtime {
                 continue;
             };
             let containers = containers_in(&dir);
-            found.push(StoredPod { dir, config, containers });
+            stored_pods.push(StoredPod { dir, config, containers });
         }
-        Ok(found)
+        Ok(stored_pods)
     }
 
     /// Removes the processes, cgroups and state directory left by a runtime that has exited. Images remain.
@@ -253,9 +254,11 @@ impl Runtime {
             }
             skiff_tree::remove_dir_all(&dir).context(on("remove", &dir))?;
         }
+
         for cgroup in read_json::<Vec<Cgroup>>(&state_dir.join(CGROUP_FILE)).unwrap_or_default() {
             cgroup.destroy()?;
         }
+
         match skiff_tree::remove_dir_all(state_dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(on("remove", state_dir)),
             _ => Ok(()),

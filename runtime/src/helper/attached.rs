@@ -13,35 +13,35 @@ pub const STALL: Duration = Duration::from_secs(30);
 /// One attached client.
 pub struct AttachedClient {
     /// Write ends of the client's stdout and stderr pipes.
-    ends: [OwnedFd; 2],
+    pipes: [OwnedFd; 2],
     pending: [Vec<u8>; 2],
     /// When it last read something or had nothing pending.
     last_progress: Instant,
 }
 
 impl AttachedClient {
-    /// `ends` must be non-blocking.
-    pub fn new(ends: [OwnedFd; 2]) -> AttachedClient {
-        AttachedClient { ends, pending: Default::default(), last_progress: Instant::now() }
+    /// `pipes` must be non-blocking.
+    pub fn new(pipes: [OwnedFd; 2]) -> AttachedClient {
+        AttachedClient { pipes, pending: Default::default(), last_progress: Instant::now() }
     }
 
-    /// Whether this side (0 stdout, 1 stderr) has pending bytes.
-    pub fn has_pending(&self, side: usize) -> bool {
-        !self.pending[side].is_empty()
+    /// Whether this stream (0 stdout, 1 stderr) has pending bytes.
+    pub fn has_pending(&self, stream: usize) -> bool {
+        !self.pending[stream].is_empty()
     }
 
     /// The descriptors to poll for writability.
     pub fn waiting(&self) -> impl Iterator<Item = RawFd> {
-        (0..2).filter(|side| self.has_pending(*side)).map(|side| self.ends[side].as_raw_fd())
+        (0..2).filter(|stream| self.has_pending(*stream)).map(|stream| self.pipes[stream].as_raw_fd())
     }
 
-    /// Queues and writes bytes for one side. Returns false if the client has disconnected.
-    pub fn send(&mut self, side: usize, bytes: &[u8]) -> bool {
+    /// Queues and writes bytes for one stream. Returns false if the client has disconnected.
+    pub fn send(&mut self, stream: usize, bytes: &[u8]) -> bool {
         if self.pending.iter().all(Vec::is_empty) {
             self.last_progress = Instant::now();
         }
-        self.pending[side].extend_from_slice(bytes);
-        self.flush(side)
+        self.pending[stream].extend_from_slice(bytes);
+        self.flush(stream)
     }
 
     /// Writes as many pending bytes as possible. Returns false if the client has disconnected or stalled.
@@ -51,12 +51,12 @@ impl AttachedClient {
             && (self.pending.iter().all(Vec::is_empty) || self.last_progress.elapsed() < STALL)
     }
 
-    fn flush(&mut self, side: usize) -> bool {
-        while self.has_pending(side) {
-            match nix::unistd::write(&self.ends[side], &self.pending[side]) {
+    fn flush(&mut self, stream: usize) -> bool {
+        while self.has_pending(stream) {
+            match nix::unistd::write(&self.pipes[stream], &self.pending[stream]) {
                 Ok(0) => return false,
                 Ok(count) => {
-                    self.pending[side].drain(..count);
+                    self.pending[stream].drain(..count);
                     self.last_progress = Instant::now();
                 }
                 Err(nix::errno::Errno::EAGAIN) => return true,

@@ -46,14 +46,18 @@ impl Packet {
     /// Returns false if no packet is available yet. EOF counts as an empty packet.
     pub fn read(&mut self, channel: &OwnedFd) -> bool {
         let mut bytes = [0u8; 4096];
-        let mut space = nix::cmsg_space!([RawFd; 1]);
+        let mut control_buffer = nix::cmsg_space!([RawFd; 1]);
         let mut slices = [io::IoSliceMut::new(&mut bytes)];
-        let message =
-            match recvmsg::<()>(channel.as_raw_fd(), &mut slices, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC) {
-                Ok(message) => message,
-                Err(nix::Error::EAGAIN | nix::Error::EINTR) => return false,
-                Err(_) => return true,
-            };
+        let message = match recvmsg::<()>(
+            channel.as_raw_fd(),
+            &mut slices,
+            Some(&mut control_buffer),
+            MsgFlags::MSG_CMSG_CLOEXEC,
+        ) {
+            Ok(message) => message,
+            Err(nix::Error::EAGAIN | nix::Error::EINTR) => return false,
+            Err(_) => return true,
+        };
 
         let count = message.bytes;
         for control in message.cmsgs().into_iter().flatten() {
@@ -75,13 +79,13 @@ impl Packet {
 ///
 /// Containers see it in `/proc`, so it drops access to the host's files and its privileges before any of them starts.
 pub fn pause(pod_dir: &Path) -> io::Result<i32> {
-    let empty = pod_dir.join("empty");
-    fs::create_dir_all(&empty)?;
+    let empty_dir = pod_dir.join("empty");
+    fs::create_dir_all(&empty_dir)?;
 
     let (mut parent_end, child_end) = UnixStream::pair()?;
     let pid = fork_into(None, libc::CLONE_NEWPID)?;
     if pid == 0 {
-        if let Err(error) = confine_pause(&empty, child_end.as_raw_fd()) {
+        if let Err(error) = confine_pause(&empty_dir, child_end.as_raw_fd()) {
             let _ = write!(&child_end, "{error}");
             // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(1) }
@@ -90,10 +94,10 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
         drop(child_end);
         let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
         let _ = nix::sys::prctl::set_name(c"skiff-pause");
-        let mut children = SigSet::empty();
-        children.add(Signal::SIGCHLD);
+        let mut child_signal = SigSet::empty();
+        child_signal.add(Signal::SIGCHLD);
         loop {
-            let _ = children.wait();
+            let _ = child_signal.wait();
             while sys::reap_child().is_some() {}
         }
     }
@@ -103,9 +107,9 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
     if error.is_empty() { Ok(pid) } else { Err(io::Error::other(error)) }
 }
 
-fn confine_pause(empty: &Path, channel: RawFd) -> io::Result<()> {
+fn confine_pause(empty_dir: &Path, channel: RawFd) -> io::Result<()> {
     // `..` does not lead out of a detached mount, also for a process that enters through /proc/1/root.
-    let root = sys::clone_mount(&fs::File::open(empty)?)?;
+    let root = sys::clone_mount(&fs::File::open(empty_dir)?)?;
     sys::mount_setattr(&root, libc::MOUNT_ATTR_RDONLY, 0, false)?;
     nix::unistd::fchdir(root)?;
     nix::unistd::chroot(".")?;

@@ -45,12 +45,12 @@ impl Output {
 }
 
 impl Container {
-    /// Clones the container's first process. `init_of` is the pod's shared PID namespace, if it has one.
+    /// Clones the container's first process. `pid_namespace` is the pod's shared PID namespace, if it has one.
     pub fn start(
         request: StartRequest,
         pod: &PodSpec,
         pod_dir: &Path,
-        init_of: Option<i32>,
+        pid_namespace: Option<i32>,
         sandbox: &Sandbox,
     ) -> io::Result<Container> {
         let spec = &request.spec;
@@ -78,9 +78,9 @@ impl Container {
             stdio = ends.try_into().ok();
         }
 
-        let has_own_pids = !pod.host_pid && init_of.is_none();
+        let has_own_pids = !pod.host_pid && pid_namespace.is_none();
         let flags = libc::CLONE_NEWNS | if has_own_pids { libc::CLONE_NEWPID } else { 0 };
-        let pid = fork_into(init_of, flags)?;
+        let pid = fork_into(pid_namespace, flags)?;
         if pid == 0 {
             let Err(error) = init::container(&request, pod, pod_dir, sandbox, stdio, &child_end);
             init::fail(&child_end, &error);
@@ -122,8 +122,8 @@ impl Container {
 
     /// Whether an output is paused until attached clients have read its pending bytes.
     pub fn is_backpressured(&self, index: usize) -> bool {
-        let side = self.outputs.get(index).map(|output| usize::from(output.stream == Stream::Stderr));
-        side.is_some_and(|side| self.attached.iter().any(|client| client.has_pending(side)))
+        let stream_index = self.outputs.get(index).map(|output| usize::from(output.stream == Stream::Stderr));
+        stream_index.is_some_and(|stream_index| self.attached.iter().any(|client| client.has_pending(stream_index)))
     }
 
     /// Descriptors of attached clients with pending output.
@@ -141,18 +141,18 @@ impl Container {
     }
 
     /// Reads available output, logs it and copies it to clients. Backpressure is ignored once the container has exited
-    /// (`last`), because a pipe holds only a bounded amount.
-    pub fn pump(&mut self, index: usize, last: bool) {
+    /// (`has_exited`), because a pipe holds only a bounded amount.
+    pub fn pump(&mut self, index: usize, has_exited: bool) {
         let mut buffer = [0u8; LINE_BYTES_MAX];
         // Bounded, so that one noisy container does not starve the others.
         for _ in 0..16 {
-            if !last && self.is_backpressured(index) {
+            if !has_exited && self.is_backpressured(index) {
                 return;
             }
 
             let Some(output) = self.outputs.get_mut(index) else { return };
             let Some(file) = &mut output.fd else { return };
-            let (count, end) = match file.read(&mut buffer) {
+            let (count, is_eof) = match file.read(&mut buffer) {
                 Ok(0) => (0, true),
                 Ok(count) => (count, false),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -162,17 +162,17 @@ impl Container {
             };
 
             let bytes = &buffer[..count];
-            let side = usize::from(output.stream == Stream::Stderr);
-            self.attached.retain_mut(|client| client.send(side, bytes));
+            let stream_index = usize::from(output.stream == Stream::Stderr);
+            self.attached.retain_mut(|client| client.send(stream_index, bytes));
             if let Some(log) = &mut self.log {
                 output.pending.extend_from_slice(bytes);
-                if let Err(error) = log.drain(output.stream, &mut output.pending, end) {
+                if let Err(error) = log.drain(output.stream, &mut output.pending, is_eof) {
                     eprintln!("write the log of {}: {error}", self.state.id);
                     output.pending.clear();
                 }
             }
 
-            if end {
+            if is_eof {
                 output.fd = None;
                 if self.outputs.iter().all(|output| output.fd.is_none()) {
                     // Clients with nothing pending have received everything.

@@ -39,16 +39,24 @@ struct Rule {
 
 impl Rule {
     fn of(device: &Device) -> io::Result<Rule> {
-        let is_device = |file: &fs::Metadata| file.file_type().is_block_device() || file.file_type().is_char_device();
-        let file = fs::metadata(&device.source).ok().filter(is_device);
-        let file = file.ok_or_else(|| io::Error::other(format!("{} is not a device", device.source.display())))?;
-        let major = libc::major(file.rdev()) as i32;
-        let minor = Some(libc::minor(file.rdev()) as i32);
-        Ok(Rule { is_block: file.file_type().is_block_device(), major, minor, read: device.read, write: device.write })
+        let is_device =
+            |metadata: &fs::Metadata| metadata.file_type().is_block_device() || metadata.file_type().is_char_device();
+        let metadata = fs::metadata(&device.source).ok().filter(is_device);
+        let metadata =
+            metadata.ok_or_else(|| io::Error::other(format!("{} is not a device", device.source.display())))?;
+        let major = libc::major(metadata.rdev()) as i32;
+        let minor = Some(libc::minor(metadata.rdev()) as i32);
+        Ok(Rule {
+            is_block: metadata.file_type().is_block_device(),
+            major,
+            minor,
+            read: device.read,
+            write: device.write,
+        })
     }
 
     /// The rule in cgroup v1 syntax.
-    fn line(&self) -> String {
+    fn to_v1_line(&self) -> String {
         let kind = if self.is_block { 'b' } else { 'c' };
         let minor = self.minor.map_or("*".into(), |minor| minor.to_string());
         let read = if self.read { "r" } else { "" };
@@ -60,14 +68,13 @@ impl Rule {
 /// Applies the filter to a leaf cgroup. Returns false if the host lacks or denies device filtering; mounts must then be
 /// `nodev`.
 pub fn confine(cgroup: &Cgroup, devices: &[Device]) -> io::Result<bool> {
-    let open =
+    let default_rules =
         DEFAULT_DEVICES.map(|(major, minor)| Ok(Rule { is_block: false, major, minor, read: true, write: true }));
-    let rules = open.into_iter().chain(devices.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
+    let rules = default_rules.into_iter().chain(devices.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
 
     let Some(dir) = cgroup.find("devices") else { return Ok(false) };
-    let Err(error) = (if cgroup.unified { attach(dir, &rules) } else { write_v1_rules(dir, &rules) }) else {
-        return Ok(true);
-    };
+    let applied = if cgroup.unified { attach(dir, &rules) } else { write_v1_rules(dir, &rules) };
+    let Err(error) = applied else { return Ok(true) };
     match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL) => Ok(false),
         _ => Err(error),
@@ -78,8 +85,8 @@ fn write_v1_rules(dir: &Path, rules: &[Rule]) -> io::Result<()> {
     let mut allow = fs::OpenOptions::new().write(true).open(dir.join("devices.allow"))?;
     fs::write(dir.join("devices.deny"), "a")?;
 
-    let open: Vec<String> = rules.iter().map(Rule::line).collect();
-    for rule in open.iter().map(String::as_str).chain(["c *:* m", "b *:* m"]) {
+    let lines: Vec<String> = rules.iter().map(Rule::to_v1_line).collect();
+    for rule in lines.iter().map(String::as_str).chain(["c *:* m", "b *:* m"]) {
         match allow.write_all(rule.as_bytes()) {
             // An ancestor cgroup denies this device.
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => {}
@@ -119,14 +126,14 @@ fn program(rules: &[Rule]) -> Vec<Instruction> {
     instructions.extend(verdict(1));
 
     for rule in rules {
-        let rest = 2 + i16::from(rule.minor.is_some());
+        let remaining = 2 + i16::from(rule.minor.is_some());
         let denied = if rule.read { 0 } else { READ } | if rule.write { 0 } else { WRITE };
-        instructions.extend((denied != 0).then(|| skip_if_any(access, denied, rest + 2)));
+        instructions.extend((denied != 0).then(|| skip_if_any(access, denied, remaining + 2)));
         instructions.extend([
-            skip_unless(kind, if rule.is_block { BLOCK } else { CHARACTER }, rest + 1),
-            skip_unless(major, rule.major, rest),
+            skip_unless(kind, if rule.is_block { BLOCK } else { CHARACTER }, remaining + 1),
+            skip_unless(major, rule.major, remaining),
         ]);
-        instructions.extend(rule.minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
+        instructions.extend(rule.minor.map(|rule_minor| skip_unless(minor, rule_minor, 2)));
         instructions.extend(verdict(1));
     }
 

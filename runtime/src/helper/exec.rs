@@ -96,5 +96,8 @@ fn session_of(pid: i32) -> Option<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
     let has_exited = matches!(fields.next()?, "Z" | "X");
-    (!has_exited).then(|| fields.nth(2)?.parse().ok()).flatten()
+    if has_exited {
+        return None;
+    }
+    fields.nth(2)?.parse().ok()
 }

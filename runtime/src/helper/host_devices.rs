@@ -12,15 +12,15 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
 /// Entries of `/dev` of which a container has its own.
-const OWN: [&str; 4] = ["console", "pts", "shm", "mqueue"];
+const PRIVATE_ENTRIES: [&str; 4] = ["console", "pts", "shm", "mqueue"];
 
 /// Recreates the device nodes, symbolic links and directories of `host` in `container`. Names that exist there are
 /// skipped.
 pub fn copy(host: &Path, container: &Path) -> io::Result<()> {
     for entry in fs::read_dir(host)?.flatten() {
         let target = container.join(entry.file_name());
-        let is_own = OWN.iter().any(|name| entry.path() == Path::new("/dev").join(name));
-        if is_own || target.symlink_metadata().is_ok() {
+        let is_private = PRIVATE_ENTRIES.iter().any(|name| entry.path() == Path::new("/dev").join(name));
+        if is_private || target.symlink_metadata().is_ok() {
             continue;
         }
         match copy_entry(&entry, &target) {

@@ -52,24 +52,26 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
         Some((user, group)) => (user, Some(group)),
         None => (security.user.as_str(), None),
     };
-    let wanted = match (security.uid, user) {
+    let name_or_uid = match (security.uid, user) {
         (Some(uid), _) => uid.to_string(),
         (None, "") => "0".into(),
         (None, user) => user.into(),
     };
 
     let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 6);
-    let entry = entries().find(|fields| fields[0] == wanted || fields[2] == wanted);
+    let entry = entries().find(|fields| fields[0] == name_or_uid || fields[2] == name_or_uid);
     let number = |text: &str| text.parse::<u32>().ok();
-    let uid = number(&wanted).or_else(|| entry.as_ref().and_then(|fields| number(fields[2]))).ok_or_else(|| {
-        format!("the image's /etc/passwd has no user {wanted:?}; use an existing name or a numeric id")
-    })?;
+    let uid =
+        number(&name_or_uid).or_else(|| entry.as_ref().and_then(|fields| number(fields[2]))).ok_or_else(|| {
+            format!("the image's /etc/passwd has no user {name_or_uid:?}; use an existing name or a numeric id")
+        })?;
 
-    let groups_of = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 3);
+    let group_entries =
+        || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 3);
     let gid = match (security.gid, group_name.filter(|_| security.uid.is_none())) {
         (Some(gid), _) => gid,
         (None, Some(name)) => number(name)
-            .or_else(|| groups_of().find(|fields| fields[0] == name).and_then(|fields| number(fields[2])))
+            .or_else(|| group_entries().find(|fields| fields[0] == name).and_then(|fields| number(fields[2])))
             .ok_or_else(|| {
                 format!("the image's /etc/group has no group {name:?}; use an existing name or a numeric id")
             })?,
@@ -80,7 +82,7 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
     if let Some(entry) = entry.as_ref().filter(|_| !security.strict_groups) {
         let is_member =
             |fields: &Vec<&str>| fields.get(3).is_some_and(|names| names.split(',').any(|name| name == entry[0]));
-        groups.extend(groups_of().filter(is_member).filter_map(|fields| number(fields[2])));
+        groups.extend(group_entries().filter(is_member).filter_map(|fields| number(fields[2])));
     }
     // Without it, a set-group-ID program would let the process shed its primary group and the denials that apply to it.
     groups.push(gid);
@@ -139,8 +141,8 @@ pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
         if upper == "ALL" {
             return Ok(caps::all().into_iter().collect());
         }
-        let full = if upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") };
-        full.parse().map(|cap| vec![cap]).map_err(|_| format!("unknown capability {name:?} (see capabilities(7))"))
+        let full_name = if upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") };
+        full_name.parse().map(|cap| vec![cap]).map_err(|_| format!("unknown capability {name:?} (see capabilities(7))"))
     };
 
     let mut set: CapsHashSet = DEFAULT.into_iter().collect();
@@ -192,8 +194,8 @@ pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
         return Err(format!("the process did not become user {uid} and group {gid}"));
     }
 
-    let have = caps::read(None, CapSet::Permitted).map_err(|error| format!("read capabilities: {error}"))?;
-    let set: CapsHashSet = set.intersection(&have).copied().collect();
+    let permitted = caps::read(None, CapSet::Permitted).map_err(|error| format!("read capabilities: {error}"))?;
+    let set: CapsHashSet = set.intersection(&permitted).copied().collect();
     let no_capabilities = CapsHashSet::new();
     caps::set(None, CapSet::Inheritable, &no_capabilities)
         .map_err(|error| format!("clear inheritable capabilities: {error}"))?;

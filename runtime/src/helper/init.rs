@@ -47,22 +47,24 @@ pub fn container(
     let spec = &request.spec;
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
-    let outer = if sandbox.users.is_some() { &without_host_access(request)? } else { request };
-    let allows_any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
+
+    let host_request = if sandbox.users.is_some() { &without_host_access(request)? } else { request };
+    let allows_any_device =
+        host_request.spec.security.privileged || host_request.spec.mounts.iter().any(|mount| mount.devices);
     let is_filtered = !allows_any_device
         && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("create a cgroup namespace: {error}"))?;
     set_process_limits(spec)?;
 
-    let root = mounts::mount_root(outer, pod, pod_dir, sandbox, is_filtered && sandbox.users.is_none())?;
+    let root = mounts::mount_root(host_request, pod, pod_dir, sandbox, is_filtered && sandbox.users.is_none())?;
     let hooks = (!spec.hooks.is_empty()).then(|| Hooks::new(&pod.id, spec, Path::new(&request.dir)));
     if let Some(hooks) = &hooks {
         wait_for_host_hooks(channel).map_err(|error| format!("wait for the hooks on the host: {error}"))??;
         hooks.run(HookStage::CreateContainer, Some(std::process::id() as i32))?;
     }
     // Not earlier, because the profile would confine the host's hook programs too.
-    apparmor(&spec.security)?;
+    set_apparmor_profile(&spec.security)?;
     root.enter(spec.security.read_only_root)?;
 
     if let Some(users) = &sandbox.users {
@@ -71,8 +73,8 @@ pub fn container(
         // (mount_namespaces(7)).
         unshare(CloneFlags::CLONE_NEWNS).map_err(|error| format!("lock the mounts: {error}"))?;
     }
-    let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
-    become_program(spec, &joined, &pod.hostname, hooks, stdio, channel)
+    let program = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
+    become_program(spec, &program, &pod.hostname, hooks, stdio, channel)
 }
 
 /// Sets the OOM score and the resource limits, which would otherwise be the helper's.
@@ -152,8 +154,9 @@ pub fn become_program(
                 dup_onto(end.as_raw_fd(), target)?;
             }
         }
-        None => terminal(&user, program.window, channel)?,
+        None => set_up_terminal(&user, program.window, channel)?,
     }
+
     let is_first_process = program.container.is_empty();
     if program.tty && is_first_process {
         mount_console(spec).map_err(|error| format!("mount the terminal on /dev/console: {error}"))?;
@@ -275,7 +278,7 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
 }
 
 /// Opens a terminal in the container's devpts, sends its master to the parent and makes it the controlling terminal.
-fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd) -> Result<(), String> {
+fn set_up_terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd) -> Result<(), String> {
     let (master, slave) = open_terminal().map_err(|error| format!("open a terminal: {error}"))?;
     if let Some((columns, rows)) = window {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
@@ -310,7 +313,7 @@ fn mount_console(spec: &ContainerSpec) -> io::Result<()> {
 
 /// Sets the AppArmor profile that applies from `exec` on. Must run while `/proc` is still the host's, because a
 /// container may replace it.
-fn apparmor(security: &Security) -> Result<(), String> {
+fn set_apparmor_profile(security: &Security) -> Result<(), String> {
     let Some(name) = &security.apparmor_profile else { return Ok(()) };
     fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {name}"))
         .map_err(|error| format!("apply the AppArmor profile {name:?}: {error}"))
@@ -348,16 +351,16 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
         return Err("no command specified: set one, or use an image with an entrypoint".into());
     };
 
-    let text = |text: &str| sys::cstring(text).map_err(|error| format!("{text:?}: {error}"));
-    let argv: Vec<CString> = args.iter().map(|arg| text(arg)).collect::<Result<_, _>>()?;
+    let c_string = |text: &str| sys::cstring(text).map_err(|error| format!("{text:?}: {error}"));
+    let argv: Vec<CString> = args.iter().map(|arg| c_string(arg)).collect::<Result<_, _>>()?;
     let envp: Vec<CString> =
-        env.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
+        env.iter().map(|(name, value)| c_string(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
 
     let path = env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, path)| path.as_str());
     let is_path = program.contains('/');
-    let within = |dir: &str| text(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
+    let candidate_in = |dir: &str| c_string(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
     let candidates =
-        if is_path { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
+        if is_path { vec![c_string(program)?] } else { path.split(':').map(candidate_in).collect::<Result<_, _>>()? };
 
     let pointers = |strings: &[CString]| {
         strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>()
@@ -365,7 +368,7 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
     let arguments = pointers(&argv);
     let variables = pointers(&envp);
     // The seccomp profile may deny this call.
-    let present = candidates.iter().find(|candidate| {
+    let existing_file = candidates.iter().find(|candidate| {
         nix::sys::stat::stat(candidate.as_c_str()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG)
     });
 
@@ -373,17 +376,17 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
     if let Some(profile) = profile {
         profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
     }
-    let mut worst = nix::Error::ENOENT;
+    let mut exec_error = nix::Error::ENOENT;
     for candidate in &candidates {
         // SAFETY: both lists end with null, and they and their strings outlive the call.
         unsafe { libc::execve(candidate.as_ptr(), arguments.as_ptr(), variables.as_ptr()) };
         match nix::Error::last() {
             nix::Error::ENOENT | nix::Error::ENOTDIR if !is_path => {}
-            error => worst = error,
+            error => exec_error = error,
         }
     }
 
-    match (worst, present) {
+    match (exec_error, existing_file) {
         (nix::Error::ENOENT, Some(file)) => Err(format!(
             "exec: {program:?}: no such file or directory: {file:?} exists, but its loader or interpreter is missing \
              from the image"
@@ -414,7 +417,7 @@ pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
         })
     };
 
-    apparmor(&request.spec.security)?;
+    set_apparmor_profile(&request.spec.security)?;
     let mnt = open("mnt")?;
     let cgroup = open("cgroup")?;
     request.cgroup.enter_beside(container_pid).map_err(|error| error.to_string())?;

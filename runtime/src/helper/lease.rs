@@ -64,9 +64,10 @@ impl Lease {
     }
 
     fn expire(&mut self) {
-        // This stops the watchdog, so that it cannot freeze the containers after a later renewal.
-        let should_freeze =
-            matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
+        // Changing the phase stops the watchdog, so that it cannot freeze the containers after a later renewal.
+        let should_freeze = matches!(self.phase, Phase::Armed { freeze: true, .. });
+        self.phase = Phase::Frozen;
+
         if should_freeze && self.pod.freeze_children(true).is_ok() {
             self.freezes += 1;
         } else {
@@ -80,11 +81,12 @@ impl Lease {
     }
 
     /// See [`Request::Lease`](crate::wire::Request::Lease).
-    pub fn renew(&mut self, mut new_ms: u64, new_freeze: bool) -> io::Result<()> {
+    pub fn renew(&mut self, mut new_deadline_ms: u64, new_freeze: bool) -> io::Result<()> {
         if let Phase::Armed { deadline_ms, freeze, watchdog } = &mut self.phase {
-            new_ms = new_ms.max(*deadline_ms);
-            if watchdog.renew(new_ms, new_freeze) {
-                (*deadline_ms, *freeze) = (new_ms, new_freeze);
+            new_deadline_ms = new_deadline_ms.max(*deadline_ms);
+            if watchdog.renew(new_deadline_ms, new_freeze) {
+                *deadline_ms = new_deadline_ms;
+                *freeze = new_freeze;
             } else {
                 self.expire();
             }
@@ -98,35 +100,40 @@ impl Lease {
                 return Ok(());
             }
             // The request was delayed for longer than its lease lasts.
-            Phase::Frozen if new_ms <= sys::boottime_ms() => return Ok(()),
+            Phase::Frozen if new_deadline_ms <= sys::boottime_ms() => return Ok(()),
             Phase::Frozen | Phase::Released => {
                 // Thaws first, so that a watchdog that finds the deadline passed takes effect last.
                 self.release();
-                let watchdog = Watchdog::start(&self.pod, new_ms, new_freeze).inspect_err(|_| self.kill())?;
-                self.phase = Phase::Armed { deadline_ms: new_ms, freeze: new_freeze, watchdog };
+                let watchdog = Watchdog::start(&self.pod, new_deadline_ms, new_freeze).inspect_err(|_| self.kill())?;
+                self.phase = Phase::Armed { deadline_ms: new_deadline_ms, freeze: new_freeze, watchdog };
             }
         }
 
         // A time of zero would disarm the timer.
-        let at = libc::itimerspec { it_interval: sys::timespec(0), it_value: sys::timespec(new_ms.max(1)) };
+        let expiry =
+            libc::itimerspec { it_interval: sys::timespec(0), it_value: sys::timespec(new_deadline_ms.max(1)) };
         // SAFETY: the value outlives the call; the old one is not requested.
-        let result = unsafe { libc::timerfd_settime(self.timer(), libc::TFD_TIMER_ABSTIME, &at, std::ptr::null_mut()) };
+        let result =
+            unsafe { libc::timerfd_settime(self.timer(), libc::TFD_TIMER_ABSTIME, &expiry, std::ptr::null_mut()) };
         sys::check(result as libc::c_long).map(drop)
     }
 
     /// See [`Request::ExtendLease`](crate::wire::Request::ExtendLease).
-    pub fn extend(&mut self, new_ms: u64) -> io::Result<()> {
+    pub fn extend(&mut self, new_deadline_ms: u64) -> io::Result<()> {
         match self.phase {
-            Phase::Armed { freeze, .. } => self.renew(new_ms, freeze),
-            Phase::Frozen => self.renew(new_ms, true),
+            Phase::Armed { freeze, .. } => self.renew(new_deadline_ms, freeze),
+            Phase::Frozen => self.renew(new_deadline_ms, true),
             Phase::Released | Phase::Killed => Ok(()),
         }
     }
 
     /// Lets the containers run without a lease, unless they were killed.
     pub fn release(&mut self) {
-        if !self.has_killed() && !matches!(std::mem::replace(&mut self.phase, Phase::Released), Phase::Released) {
-            let _ = self.pod.freeze_children(false);
+        if matches!(self.phase, Phase::Killed | Phase::Released) {
+            return;
         }
+
+        self.phase = Phase::Released;
+        let _ = self.pod.freeze_children(false);
     }
 }

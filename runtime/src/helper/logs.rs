@@ -45,23 +45,24 @@ impl Log {
     }
 
     /// Removes the complete lines from `pending` (everything at the end of a stream) and writes them in one call.
-    pub fn drain(&mut self, stream: Stream, pending: &mut Vec<u8>, end: bool) -> io::Result<()> {
+    pub fn drain(&mut self, stream: Stream, pending: &mut Vec<u8>, is_eof: bool) -> io::Result<()> {
         let time = timestamp(std::time::SystemTime::now());
         let mut out = Vec::with_capacity(pending.len() + 64);
         let mut start = 0;
         while start < pending.len() {
             let rest = &pending[start..];
-            let (take, skip, tag) = match rest.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {
-                Some(at) => (at, at + 1, 'F'),
-                None if rest.len() >= LINE_BYTES_MAX => (LINE_BYTES_MAX, LINE_BYTES_MAX, 'P'),
-                None if end => (rest.len(), rest.len(), 'P'),
-                None => break,
-            };
+            let (line_bytes, consumed_bytes, tag) =
+                match rest.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {
+                    Some(newline) => (newline, newline + 1, 'F'),
+                    None if rest.len() >= LINE_BYTES_MAX => (LINE_BYTES_MAX, LINE_BYTES_MAX, 'P'),
+                    None if is_eof => (rest.len(), rest.len(), 'P'),
+                    None => break,
+                };
 
             write!(out, "{time} {} {tag} ", stream.as_str())?;
-            out.extend_from_slice(&rest[..take]);
+            out.extend_from_slice(&rest[..line_bytes]);
             out.push(b'\n');
-            start += skip;
+            start += consumed_bytes;
         }
 
         pending.drain(..start);
@@ -99,14 +100,14 @@ impl Log {
 
 /// RFC 3339 in UTC with nanoseconds.
 pub fn timestamp(time: std::time::SystemTime) -> String {
-    let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let days = since.as_secs() / 86_400;
-    let second = since.as_secs() % 86_400;
+    let since_epoch = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let days = since_epoch.as_secs() / 86_400;
+    let second = since_epoch.as_secs() % 86_400;
     let (year, month, day) = civil_date(days as i64);
     let hour = second / 3600;
     let minute = second / 60 % 60;
     let second = second % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:09}Z", since.subsec_nanos())
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:09}Z", since_epoch.subsec_nanos())
 }
 
 /// Converts days since 1970-01-01 to a proleptic Gregorian date. Years are counted from March, so that the leap day
@@ -114,12 +115,12 @@ pub fn timestamp(time: std::time::SystemTime) -> String {
 fn civil_date(day: i64) -> (i64, i64, i64) {
     let day = day + 719_468;
     let era = day.div_euclid(146_097);
-    let of_era = day.rem_euclid(146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let march_month = (5 * of_year + 2) / 153;
+    let day_of_era = day.rem_euclid(146_097);
+    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+    let march_month = (5 * day_of_year + 2) / 153;
     let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (year + era * 400 + i64::from(month <= 2), month, of_year - (153 * march_month + 2) / 5 + 1)
+    (year + era * 400 + i64::from(month <= 2), month, day_of_year - (153 * march_month + 2) / 5 + 1)
 }
 
 #[cfg(test)]

@@ -97,6 +97,7 @@ fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Se
     let text = fs::read(&file).context(on("read", &file))?;
     let config: HelperConfig = serde_json::from_slice(&text).map_err(io::Error::from).context(on("read", &file))?;
     let spec = &config.spec;
+
     // Children forked here enter containers before they exec. Until then, container processes must not inspect them by
     // ptrace or /proc/PID/fd (PR_SET_DUMPABLE in prctl(2); exec resets the flag).
     nix::sys::prctl::set_dumpable(false).context(|| "hide the helper from its containers".into())?;
@@ -105,6 +106,7 @@ fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Se
     nix::unistd::setsid().context(|| "start a session for the helper".into())?;
     nix::sys::prctl::set_name(c"skiff-pod").context(|| "name the helper".into())?;
     nix::sys::prctl::set_child_subreaper(true).context(|| "become a subreaper".into())?;
+
     // Losing the helper loses the pod, so the OOM killer should pick other processes first, if the host permits.
     let _ = fs::write("/proc/self/oom_score_adj", "-998");
     if !is_in_cgroup {
@@ -122,16 +124,18 @@ fn prepare(Spawned { dir, is_in_cgroup, network }: Spawned) -> Result<server::Se
         Some(ranges) => Some(create_user_namespace(spec, ranges)?),
         None => create_namespaces(spec, network).map(|()| None)?,
     };
+
     if !spec.host_ipc {
         let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
         let shm = state_dir(&dir).join(SHM_DIR);
-        tmpfs(&shm, bytes, 0o1777, 0, "")?;
+        mount_tmpfs(&shm, bytes, 0o1777, 0, "")?;
         users.iter().try_for_each(|users| users.chown_to_root(&shm)).context(on("change the owner of", &shm))?;
     }
     for volume in &spec.tmpfs {
-        tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes, ",noswap")?;
+        mount_tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes, ",noswap")?;
     }
-    spec.shared.iter().try_for_each(|dir| share(dir))?;
+    spec.shared.iter().try_for_each(|dir| make_shared_mount(dir))?;
+
     let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
     server::Server::new(&dir, config, sandbox::Sandbox { host_mounts, pod_mounts, users })
 }
@@ -200,7 +204,7 @@ fn create_namespaces(spec: &PodSpec, network: Option<fs::File>) -> Result<()> {
 
 /// Makes a directory a shared mount. Nothing propagates to the host, because the helper's mounts are slaves of the
 /// host's.
-fn share(dir: &Path) -> Result<()> {
+fn make_shared_mount(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir).context(on("make", dir))?;
     let none: Option<&str> = None;
     mount(Some(dir), dir, none, MsFlags::MS_BIND, none)
@@ -209,7 +213,7 @@ fn share(dir: &Path) -> Result<()> {
 }
 
 /// `optional` options are left out if the kernel rejects them, as it does `noswap` before Linux 6.4.
-fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64, optional: &str) -> Result<()> {
+fn mount_tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64, optional: &str) -> Result<()> {
     fs::create_dir_all(dir).context(on("make", dir))?;
     let size = if size_bytes == 0 { String::new() } else { format!(",size={size_bytes}") };
     let (kind, pages) =

@@ -53,13 +53,13 @@ const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys",
 
 /// Mounts everything below a new root. The caller must be alone in a new mount namespace.
 ///
-/// `filtered`: a device filter restricts it to the default devices.
+/// `is_filtered`: a device filter restricts it to the default devices.
 pub fn mount_root(
     request: &StartRequest,
     pod: &PodSpec,
     pod_dir: &Path,
     sandbox: &Sandbox,
-    filtered: bool,
+    is_filtered: bool,
 ) -> Result<Root, String> {
     // As peers of the helper's mounts, these would propagate the unmount of the old root to the pod's mounts.
     for dir in &pod.shared {
@@ -71,8 +71,8 @@ pub fn mount_root(
     let security = &request.spec.security;
     // The filter does not apply to processes that enter through `/proc`, so without CAP_MKNOD the image's device files
     // stay `nodev`.
-    let makes_devices = identity::capabilities(security)?.contains(&caps::Capability::CAP_MKNOD);
-    let nodev = if (filtered && makes_devices) || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+    let can_mknod = identity::capabilities(security)?.contains(&caps::Capability::CAP_MKNOD);
+    let nodev = if (is_filtered && can_mknod) || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
 
     let dir = Path::new(&request.dir);
     let root_path = dir.join(ROOT_DIR);
@@ -81,9 +81,10 @@ pub fn mount_root(
         idmap_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
     }
     // That layer is not ID-mapped, and would not be part of a built image. It only saves time, so errors are ignored.
-    let base = (users.is_none() && request.spec.layers.is_empty() && request.layers.len() < 128)
-        .then(|| base_layer::open(&state_dir(pod_dir).join("mount-points"), &request.spec.mounts).ok());
-    overlay(request, base.flatten(), &root_path, nodev)?;
+    let can_use_base = users.is_none() && request.spec.layers.is_empty() && request.layers.len() < 128;
+    let base =
+        can_use_base.then(|| base_layer::open(&state_dir(pod_dir).join("mount-points"), &request.spec.mounts).ok());
+    mount_image(request, base.flatten(), &root_path, nodev)?;
 
     let root = Root::open(&root_path)?;
     root.check_kernel_mount_points()?;
@@ -91,9 +92,9 @@ pub fn mount_root(
     as_root_of(users, || mount_kernel_filesystems(&root, request, pod, pod_dir, nodev, users))?;
 
     // A privileged container already has all of the host's devices in `/dev`.
-    let has_it =
+    let has_host_device =
         |target: &str| security.privileged && target.starts_with("/dev/") && matches!(root.find(target), Ok(Some(_)));
-    for device in request.spec.devices.iter().filter(|device| !has_it(&device.target)) {
+    for device in request.spec.devices.iter().filter(|device| !has_host_device(&device.target)) {
         as_root_of(users, || root.bind(&device.source, &device.target, EntryKind::File, 0))?;
     }
 
@@ -104,7 +105,7 @@ pub fn mount_root(
 
     for (number, volume) in request.spec.mounts.iter().enumerate() {
         let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
-        let is_host_dev = filtered && volume.source.starts_with("/dev");
+        let is_host_dev = is_filtered && volume.source.starts_with("/dev");
         let devices = volume.devices || (volume.default_devices && (nodev.is_empty() || is_host_dev));
         root.volume(&Mount { devices, ..mount_volume_layers(request, number, volume)? }, peers, users)?;
     }
@@ -142,7 +143,7 @@ fn idmap_layers(request: &StartRequest, users: &UserNamespace) -> io::Result<()>
     users.chown_to_root(&container_dir.join("upper"))
 }
 
-fn overlay(request: &StartRequest, base: Option<fs::File>, root: &Path, flags: MsFlags) -> Result<(), String> {
+fn mount_image(request: &StartRequest, base: Option<fs::File>, root: &Path, flags: MsFlags) -> Result<(), String> {
     let container_dir = Path::new(&request.dir);
     let is_plain = !request.spec.layers.is_empty();
     let layers: Vec<String> = request.layers.iter().cloned().chain(base.as_ref().map(sys::fd_path)).collect();
@@ -218,13 +219,13 @@ fn mount_kernel_filesystems(
 
     let sys_flags = if privileged { restricted } else { restricted | MsFlags::MS_RDONLY };
     root.filesystem("sysfs", "/sys", sys_flags, "")?;
-    cgroups(root, &request.cgroup, privileged)
+    mount_cgroups(root, &request.cgroup, privileged)
 }
 
 /// Mounts the container's cgroups, so that programs can read their limits.
-fn cgroups(root: &Root, cgroup: &Cgroup, writable: bool) -> Result<(), String> {
+fn mount_cgroups(root: &Root, cgroup: &Cgroup, is_writable: bool) -> Result<(), String> {
     let bind = |dir: &Path, target: &str| -> Result<(), String> {
-        let flags = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
+        let flags = if is_writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
         root.bind(dir, target, EntryKind::Dir, flags | libc::MOUNT_ATTR_NODEV)
     };
 
@@ -235,7 +236,7 @@ fn cgroups(root: &Root, cgroup: &Cgroup, writable: bool) -> Result<(), String> {
     let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("tmpfs", "/sys/fs/cgroup", restricted, "mode=755")?;
     cgroup.dirs.iter().try_for_each(|(controller, dir)| bind(dir, &format!("/sys/fs/cgroup/{controller}")))?;
-    if writable {
+    if is_writable {
         return Ok(());
     }
 
@@ -303,15 +304,15 @@ impl Root {
         std::env::set_current_dir("/").map_err(|error| format!("change to /: {error}"))?;
 
         if read_only {
-            let here = fs::File::open("/").map_err(|error| format!("open /: {error}"))?;
-            sys::mount_setattr(&here, libc::MOUNT_ATTR_RDONLY, 0, false)
+            let root = fs::File::open("/").map_err(|error| format!("open /: {error}"))?;
+            sys::mount_setattr(&root, libc::MOUNT_ATTR_RDONLY, 0, false)
                 .map_err(|error| format!("make the root file system read-only: {error}"))?;
         }
         Ok(())
     }
 
-    fn target(&self, path: &str, make: EntryKind) -> Result<OwnedFd, String> {
-        sys::create_in_root(self.fd.as_raw_fd(), Path::new(path), make)
+    fn target(&self, path: &str, kind: EntryKind) -> Result<OwnedFd, String> {
+        sys::create_in_root(self.fd.as_raw_fd(), Path::new(path), kind)
             .map_err(|error| format!("create the mount point {path}: {error}"))
     }
 
@@ -319,7 +320,7 @@ impl Root {
     fn find(&self, path: &str) -> Result<Option<OwnedFd>, String> {
         match sys::open_in_root(self.fd.as_raw_fd(), Path::new(path), OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => found.map(Some).map_err(|error| format!("open {path}: {error}")),
+            result => result.map(Some).map_err(|error| format!("open {path}: {error}")),
         }
     }
 
@@ -330,14 +331,14 @@ impl Root {
     }
 
     /// Bind-mounts `source`, setting its attributes before it becomes reachable.
-    fn bind(&self, source: &Path, path: &str, make: EntryKind, attributes: u64) -> Result<(), String> {
+    fn bind(&self, source: &Path, path: &str, kind: EntryKind, attributes: u64) -> Result<(), String> {
         let fail = |error: io::Error| format!("mount {} on {path}: {error}", source.display());
         let source = open(source).map_err(fail)?;
         let tree = sys::clone_tree(&source).map_err(fail)?;
         if attributes != 0 {
             sys::mount_setattr(&tree, attributes, 0, false).map_err(fail)?;
         }
-        self.attach(&tree, &self.target(path, make)?).map_err(fail)
+        self.attach(&tree, &self.target(path, kind)?).map_err(fail)
     }
 
     /// Attaches a tree, unless that would replace the root or a part of `/proc`.
@@ -403,11 +404,11 @@ impl Root {
 
     fn volume(&self, volume: &Mount, peers: &OwnedFd, users: Option<&UserNamespace>) -> Result<(), String> {
         let fail = |error: io::Error| format!("the volume {} for {}: {error}", volume.source.display(), volume.target);
-        let (tree, make) = tree(volume, peers).map_err(fail)?;
+        let (tree, kind) = volume_tree(volume, peers).map_err(fail)?;
         if let Some(users) = users.filter(|_| volume.layers.is_empty()) {
             users.idmap(&tree).map_err(fail)?;
         }
-        let target = as_root_of(users, || self.target(&volume.target, make))?;
+        let target = as_root_of(users, || self.target(&volume.target, kind))?;
         self.attach(&tree, &target).map_err(fail)
     }
 }
@@ -418,8 +419,9 @@ fn open(path: &Path) -> io::Result<OwnedFd> {
 
 /// Clones a volume as a detached tree with all its attributes, and returns it with the type of its mount point.
 /// `peers`: the mount namespace to which it may propagate mounts.
-fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
-    let (tree, make) = if volume.bidirectional { in_namespace(peers, || shared_copy(volume))? } else { copy(volume)? };
+fn volume_tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
+    let (tree, kind) =
+        if volume.bidirectional { in_namespace(peers, || clone_shared_volume(volume))? } else { clone_volume(volume)? };
     let attributes = [
         (!volume.devices, libc::MOUNT_ATTR_NODEV),
         (volume.no_exec, libc::MOUNT_ATTR_NOEXEC),
@@ -435,10 +437,10 @@ fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
     if volume.read_only {
         sys::mount_setattr(&tree, libc::MOUNT_ATTR_RDONLY, 0, false)?;
     }
-    Ok((tree, make))
+    Ok((tree, kind))
 }
 
-fn copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
+fn clone_volume(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
     let mut source = open(&volume.source)?;
     if !volume.sub_path.is_empty() {
         // As with a kubelet, new directories get the mode of the volume's root, so the same users can write to them.
@@ -446,17 +448,17 @@ fn copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
         let inherit = |dir: &OwnedFd| Ok(fchmod(dir, mode)?);
         source = sys::create_dirs_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), &inherit)?;
     }
-    let make = if is_dir(&source).unwrap_or(true) { EntryKind::Dir } else { EntryKind::File };
-    Ok((sys::clone_tree(&source)?, make))
+    let kind = if is_dir(&source).unwrap_or(true) { EntryKind::Dir } else { EntryKind::File };
+    Ok((sys::clone_tree(&source)?, kind))
 }
 
-/// Like [`copy`], but requires a shared mount.
-fn shared_copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
+/// Like [`clone_volume`], but requires a shared mount.
+fn clone_shared_volume(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
     if !sys::is_shared(&open(&volume.source)?)? {
         let reason = "its mount on the host is not shared, so mounts in the container cannot propagate to it (run mount --make-shared on it, or use HostToContainer)";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
-    copy(volume)
+    clone_volume(volume)
 }
 
 /// Runs `work` in another mount namespace. Descriptors that it opens remain valid afterwards.

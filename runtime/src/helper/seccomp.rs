@@ -59,7 +59,7 @@ pub fn restricted_calls() -> impl Iterator<Item = &'static str> {
 /// Permanently installs the filter in the calling thread, for a process that retains these capabilities. Needs
 /// no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
 pub fn apply(capabilities: &CapsHashSet) -> Result<(), String> {
-    let denied = RESTRICTED.iter().filter(|(opens, _)| !opens.iter().any(|cap| capabilities.contains(cap)));
+    let denied = RESTRICTED.iter().filter(|(required, _)| !required.iter().any(|cap| capabilities.contains(cap)));
     let names = denied.flat_map(|(_, names)| names.split_whitespace());
     let mut denials: Vec<_> = names.map(|name| (name, Denial::Always(libc::EPERM))).collect();
     denials.extend([("socket", Denial::OneOf(DENIED_SOCKETS)), ("personality", Denial::NoneOf(PERSONALITIES))]);

@@ -32,10 +32,10 @@ struct Connection {
     /// Unsent bytes, and the descriptors to pass with the first of them.
     out: Vec<u8>,
     out_fds: Vec<OwnedFd>,
-    watches: bool,
+    is_watching: bool,
     /// The pod stops when this connection closes.
-    holds: bool,
-    closed: bool,
+    holds_pod: bool,
+    is_closed: bool,
 }
 
 const FENCED: &str = "the pod's fencing lease has expired: it may be running on another node";
@@ -116,7 +116,7 @@ impl Server {
     /// Serves until the pod is stopped; the result is the exit code.
     pub fn run(mut self) -> i32 {
         loop {
-            let (mut fds, tokens) = self.interest();
+            let (mut fds, tokens) = self.poll_set();
             // A stalled client causes no event, so a timeout is needed to detect it.
             let has_pending = tokens.iter().any(|token| matches!(token, Token::Attached));
             let timeout_ms = if has_pending { 1000 } else { -1 };
@@ -144,14 +144,14 @@ impl Server {
             if has_pending {
                 self.containers.iter_mut().for_each(Container::flush_clients);
             }
-            self.connections.retain(|_, connection| !connection.closed || !connection.out.is_empty());
-            if self.finished() {
+            self.connections.retain(|_, connection| !connection.is_closed || !connection.out.is_empty());
+            if self.finish_if_stopped() {
                 return 0;
             }
         }
     }
 
-    fn interest(&self) -> (Vec<libc::pollfd>, Vec<Token>) {
+    fn poll_set(&self) -> (Vec<libc::pollfd>, Vec<Token>) {
         let mut fds = Vec::new();
         let mut tokens = Vec::new();
         let mut add = |fd: RawFd, events: i16, token: Token| {
@@ -220,9 +220,9 @@ impl Server {
                 decoder: Decoder::default(),
                 out: Vec::new(),
                 out_fds: Vec::new(),
-                watches: false,
-                holds: false,
-                closed: false,
+                is_watching: false,
+                holds_pod: false,
+                is_closed: false,
             };
             self.connections.insert(self.next_connection, connection);
         }
@@ -239,11 +239,11 @@ impl Server {
             let raw = connection.socket.as_raw_fd();
             loop {
                 match connection.decoder.receive(raw) {
-                    Ok(0) => connection.closed = true,
+                    Ok(0) => connection.is_closed = true,
                     Ok(_) => continue,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                    Err(_) => connection.closed = true,
+                    Err(_) => connection.is_closed = true,
                 }
                 break;
             }
@@ -254,22 +254,22 @@ impl Server {
                     Ok(None) => break,
                     Err(error) => {
                         eprintln!("invalid request: {error}");
-                        connection.closed = true;
+                        connection.is_closed = true;
                         break;
                     }
                 }
             }
         }
 
-        let closed = connection.closed;
-        let is_abandoned = closed && connection.holds;
+        let is_closed = connection.is_closed;
+        let is_abandoned = is_closed && connection.holds_pod;
         for (request, fds) in requests {
             if let Err(error) = self.handle_request(id, request, fds) {
                 self.reply(id, Reply::Failed(error), Vec::new());
             }
         }
 
-        if closed {
+        if is_closed {
             for exec in self.execs.values().filter(|exec| exec.connection == id) {
                 exec.kill(self.containers.iter().find(|container| container.state.id == exec.container));
             }
@@ -294,7 +294,7 @@ impl Server {
             Request::Lease { deadline_boottime_ms, freeze } => {
                 let renewed = self.change_lease(|lease| lease.renew(deadline_boottime_ms, freeze));
                 renewed.map_err(|error| format!("set the lease: {error}"))?;
-                self.may_run()?;
+                self.check_lease()?;
                 (Reply::Done, Vec::new())
             }
             Request::ExtendLease { deadline_boottime_ms } => {
@@ -313,8 +313,8 @@ impl Server {
     }
 
     fn exec(&mut self, id: u64, spec: &ExecSpec, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
-        self.may_run()?;
-        self.running(&spec.container)?;
+        self.check_lease()?;
+        self.find_running(&spec.container)?;
 
         let stdio = match (spec.tty, <[OwnedFd; 3]>::try_from(fds)) {
             (true, _) => None,
@@ -340,7 +340,7 @@ impl Server {
     }
 
     fn signal(&mut self, id: &str, signal: i32, all_processes: bool) -> std::result::Result<Reply, String> {
-        let container = self.running(id)?;
+        let container = self.find_running(id)?;
         if all_processes && signal == libc::SIGKILL {
             // With cgroup v1, a frozen process dies only when it is thawed too.
             container.request.cgroup.kill();
@@ -356,24 +356,24 @@ impl Server {
 
     fn watch(&mut self, id: u64) -> Reply {
         if let Some(connection) = self.connections.get_mut(&id) {
-            connection.watches = true;
+            connection.is_watching = true;
         }
         Reply::State(self.state())
     }
 
     fn hold(&mut self, id: u64) -> Reply {
         if let Some(connection) = self.connections.get_mut(&id) {
-            connection.holds = true;
+            connection.holds_pod = true;
         }
         Reply::Done
     }
 
     fn remove(&mut self, id: &str) -> std::result::Result<Reply, String> {
-        if let Some(at) = self.containers.iter().position(|container| container.state.id == id) {
-            if self.containers[at].state.phase != Phase::Exited {
+        if let Some(index) = self.containers.iter().position(|container| container.state.id == id) {
+            if self.containers[index].state.phase != Phase::Exited {
                 return Err(format!("container {id} is still running; kill it first"));
             }
-            self.containers.remove(at);
+            self.containers.remove(index);
             self.publish();
         }
         Ok(Reply::Done)
@@ -392,7 +392,7 @@ impl Server {
     }
 
     fn start(&mut self, id: u64, request: StartRequest, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
-        self.may_run()?;
+        self.check_lease()?;
         if self.stopping.is_some() {
             return Err("the pod is being stopped".into());
         }
@@ -400,8 +400,8 @@ impl Server {
             return Err(format!("container {} already exists", request.spec.id));
         }
 
-        let init_of = self.pid_namespace(&request.spec.processes_of)?;
-        let mut container = Container::start(request, &self.config.spec, &self.dir, init_of, &self.sandbox)
+        let pid_namespace = self.pid_namespace(&request.spec.processes_of)?;
+        let mut container = Container::start(request, &self.config.spec, &self.dir, pid_namespace, &self.sandbox)
             .map_err(|error| format!("start the container's process: {error}"))?;
         container.waiter = Some(id);
         if let Ok(ends) = fds.try_into() {
@@ -414,11 +414,11 @@ impl Server {
     }
 
     /// The process whose PID namespace a new container joins; `None` for a new namespace.
-    fn pid_namespace(&mut self, neighbour: &str) -> std::result::Result<Option<i32>, String> {
-        if neighbour.is_empty() || self.config.spec.host_pid || self.config.spec.share_process_namespace {
+    fn pid_namespace(&mut self, target_container: &str) -> std::result::Result<Option<i32>, String> {
+        if target_container.is_empty() || self.config.spec.host_pid || self.config.spec.share_process_namespace {
             return Ok(self.pause);
         }
-        self.running(neighbour).map(|container| Some(container.state.pid))
+        self.find_running(target_container).map(|container| Some(container.state.pid))
     }
 
     fn find(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
@@ -428,7 +428,7 @@ impl Server {
             .ok_or_else(|| format!("there is no container {id}"))
     }
 
-    fn running(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
+    fn find_running(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
         let container = self.find(id)?;
         match container.state.phase {
             Phase::Exited => Err(format!("container {id} has exited")),
@@ -593,9 +593,9 @@ impl Server {
 
     /// Applies a change to the lease and publishes any resulting state change.
     fn change_lease<T>(&mut self, change: impl FnOnce(&mut Lease) -> T) -> T {
-        let before = (self.lease.state(), self.lease.has_killed());
+        let previous = (self.lease.state(), self.lease.has_killed());
         let result = change(&mut self.lease);
-        if before != (self.lease.state(), self.lease.has_killed()) {
+        if previous != (self.lease.state(), self.lease.has_killed()) {
             if self.lease.has_killed() {
                 // Also processes that have not entered their cgroups yet.
                 self.kill_all();
@@ -607,7 +607,7 @@ impl Server {
 
     /// Checks the lease first: it may have expired while the helper was stopped, and queued requests must then be
     /// rejected.
-    fn may_run(&mut self) -> std::result::Result<(), String> {
+    fn check_lease(&mut self) -> std::result::Result<(), String> {
         self.change_lease(Lease::check);
         if self.lease.has_killed() || self.lease.state().frozen { Err(FENCED.into()) } else { Ok(()) }
     }
@@ -623,7 +623,7 @@ impl Server {
 
     fn publish(&mut self) {
         let watching: Vec<u64> =
-            self.connections.iter().filter(|(_, connection)| connection.watches).map(|(id, _)| *id).collect();
+            self.connections.iter().filter(|(_, connection)| connection.is_watching).map(|(id, _)| *id).collect();
         for id in watching {
             let state = self.state();
             self.reply(id, Reply::State(state), Vec::new());
@@ -641,7 +641,7 @@ impl Server {
     }
 
     /// Whether the pod was stopped and its last process has exited.
-    fn finished(&mut self) -> bool {
+    fn finish_if_stopped(&mut self) -> bool {
         let Some(id) = self.stopping else { return false };
         let is_alive = self.pause.is_some()
             || !self.execs.is_empty()
@@ -667,7 +667,7 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
                     self.out.clear();
-                    self.closed = true;
+                    self.is_closed = true;
                 }
             }
         }

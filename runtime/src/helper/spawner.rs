@@ -49,11 +49,11 @@ pub fn serve() -> Spawned {
     let cgroup = std::env::args().nth(1).and_then(|text| serde_json::from_str::<Cgroup>(&text).ok());
     let is_in_cgroup = cgroup.is_some_and(|cgroup| cgroup.enter().is_ok());
     let mut decoder = Decoder::default();
-    let mut spare = None;
+    let mut spare_network = None;
     let command_line = CommandLine::of_self();
 
     while let Some((request, [status, log])) = receive(&mut decoder) {
-        let network = spare.take_if(|_| request.needs_network);
+        let network = spare_network.take_if(|_| request.needs_network);
         let mut status = File::from(status);
         match sys::clone(libc::CLONE_PARENT) {
             Ok(0) => {
@@ -73,7 +73,7 @@ pub fn serve() -> Spawned {
 
         drop((status, log, network));
         if request.needs_network {
-            spare = create_network().ok();
+            spare_network = create_network().ok();
         }
     }
     std::process::exit(0)
@@ -90,10 +90,10 @@ fn receive(decoder: &mut Decoder) -> Option<(SpawnRequest, [OwnedFd; 2])> {
 }
 
 fn create_network() -> io::Result<File> {
-    const OWN: &str = "/proc/self/ns/net";
-    let host = File::open(OWN)?;
+    const CURRENT_NAMESPACE: &str = "/proc/self/ns/net";
+    let host = File::open(CURRENT_NAMESPACE)?;
     unshare(CloneFlags::CLONE_NEWNET)?;
-    let created = File::open(OWN);
+    let created = File::open(CURRENT_NAMESPACE);
     if setns(host, CloneFlags::CLONE_NEWNET).is_err() {
         // Pods on the host's network would get the wrong one.
         std::process::exit(1);

@@ -35,9 +35,9 @@ pub struct UserNamespace {
 }
 
 impl UserNamespace {
-    /// Creates the namespace. `make` runs as its root in a child and creates the network, IPC and UTS namespaces, so
+    /// Creates the namespace. `set_up` runs as its root in a child and creates the network, IPC and UTS namespaces, so
     /// that the user namespace owns them. The caller joins those.
-    pub fn new(ranges: &Path, pod: &str, make: impl FnOnce() -> crate::Result<()>) -> io::Result<UserNamespace> {
+    pub fn new(ranges: &Path, pod: &str, set_up: impl FnOnce() -> crate::Result<()>) -> io::Result<UserNamespace> {
         let (root, lock) = reserve_range(ranges, pod)?;
         let (parent_end, mut child_end) = UnixStream::pair()?;
         let pid = sys::clone(libc::CLONE_NEWUSER)?;
@@ -46,7 +46,7 @@ impl UserNamespace {
             let result = child_end
                 .read_exact(&mut [0])
                 .and_then(|()| become_root())
-                .and_then(|()| make().map_err(io::Error::other));
+                .and_then(|()| set_up().map_err(io::Error::other));
             let _ = child_end.write_all(result.map_or_else(|error| error.to_string(), |()| READY.into()).as_bytes());
             let _ = child_end.shutdown(std::net::Shutdown::Write);
             let _ = child_end.read_exact(&mut [0]);
@@ -93,8 +93,8 @@ pub fn as_root_of<T>(users: Option<&UserNamespace>, work: impl FnOnce() -> Resul
     };
 
     switch(users.root)?;
-    let done = work();
-    switch(0).and(done)
+    let result = work();
+    switch(0).and(result)
 }
 
 /// The child's success message.

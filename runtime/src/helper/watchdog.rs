@@ -41,13 +41,13 @@ impl Watchdog {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         let flags = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
         // SAFETY: a new mapping at an address that the kernel chooses overlaps nothing.
-        let at = unsafe { libc::mmap(std::ptr::null_mut(), size_of::<Shared>(), protection, flags, -1, 0) };
-        if at == libc::MAP_FAILED {
+        let address = unsafe { libc::mmap(std::ptr::null_mut(), size_of::<Shared>(), protection, flags, -1, 0) };
+        if address == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
 
         // The helper is not its own child, so dropping this before the process exists only unmaps.
-        let mut watchdog = Watchdog { shared: at.cast(), pid: Pid::this() };
+        let mut watchdog = Watchdog { shared: address.cast(), pid: Pid::this() };
         watchdog.shared().deadline_ms.store(deadline_ms, SeqCst);
         watchdog.shared().freeze.store(freeze, SeqCst);
 
@@ -105,17 +105,17 @@ fn watch(shared: &Shared, pod: &Cgroup) -> ! {
 
 /// Closes inherited descriptors, so that the containers' pipes in particular close when the helper closes them.
 fn close_all() {
-    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let open: Vec<c_int> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for fd in open.into_iter().filter(|fd| *fd > 2) {
+    let fds = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let fds: Vec<c_int> = fds.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for fd in fds.into_iter().filter(|fd| *fd > 2) {
         // SAFETY: nothing in this process uses them any more.
         unsafe { libc::close(fd) };
     }
 }
 
 /// Sleeps until a CLOCK_BOOTTIME deadline (which includes suspend) or a signal.
-fn sleep_until(at_ms: u64) {
-    let at = sys::timespec(at_ms);
+fn sleep_until(deadline_ms: u64) {
+    let deadline = sys::timespec(deadline_ms);
     // SAFETY: the time outlives the call; the remaining time is not requested.
-    unsafe { libc::clock_nanosleep(libc::CLOCK_BOOTTIME, libc::TIMER_ABSTIME, &at, std::ptr::null_mut()) };
+    unsafe { libc::clock_nanosleep(libc::CLOCK_BOOTTIME, libc::TIMER_ABSTIME, &deadline, std::ptr::null_mut()) };
 }

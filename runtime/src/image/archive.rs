@@ -22,7 +22,7 @@ use crate::error::{Context, Error, Result, on};
 use crate::sys;
 
 /// Maximum number of entries: an image has at most 127 layers, and an archive holds a few images.
-const PARTS_MAX: usize = 100_000;
+const ENTRIES_MAX: usize = 100_000;
 
 /// A manifest digest and its image names.
 pub type NamedManifest = (Digest, Vec<ImageName>);
@@ -44,7 +44,7 @@ impl ImageStore {
         let mut images: Vec<ImageRecord> = Vec::new();
         for (manifest, names) in self.import_blobs(source)? {
             let image = self.add(&manifest, &names)?;
-            images.retain(|have| have.id != image.id);
+            images.retain(|existing| existing.id != image.id);
             images.push(image);
         }
         Ok(images)
@@ -62,17 +62,17 @@ impl ImageStore {
     }
 
     fn import_blobs_via(&self, source: impl Read, dir: &Path) -> Result<Vec<NamedManifest>> {
-        let parts = Parts::read(source, dir)?;
-        if let Some(index) = parts.document::<Manifest>("index.json")? {
-            for (name, _) in parts.files.iter().filter(|(name, _)| name.starts_with("blobs/sha256")) {
+        let extracted = ExtractedArchive::read(source, dir)?;
+        if let Some(index) = extracted.document::<Manifest>("index.json")? {
+            for (name, _) in extracted.files.iter().filter(|(name, _)| name.starts_with("blobs/sha256")) {
                 let digest = Digest::parse(&format!("sha256:{}", file_name(name)))?;
-                self.store_part(&parts, name, Some(&digest))?;
+                self.store_entry(&extracted, name, Some(&digest))?;
             }
             return self.read_layout(&index);
         }
 
-        if let Some(images) = parts.document::<Vec<SavedImage>>("manifest.json")? {
-            return images.iter().map(|image| self.import_docker_image(&parts, image)).collect();
+        if let Some(images) = extracted.document::<Vec<SavedImage>>("manifest.json")? {
+            return images.iter().map(|image| self.import_docker_image(&extracted, image)).collect();
         }
 
         Err(format_error(
@@ -81,11 +81,16 @@ impl ImageStore {
     }
 
     /// Stores an entry as a blob without copying it. Returns its digest and length.
-    fn store_part(&self, parts: &Parts, name: &Path, expected: Option<&Digest>) -> Result<(Digest, u64)> {
-        let Part { place, digest, bytes } = parts.find(name)?;
+    fn store_entry(
+        &self,
+        extracted: &ExtractedArchive,
+        name: &Path,
+        expected: Option<&Digest>,
+    ) -> Result<(Digest, u64)> {
+        let ExtractedFile { path, digest, bytes } = extracted.find(name)?;
         // Uses a hard link, because the entry may be needed again.
-        let link = place.with_extension("blob");
-        fs::hard_link(place, &link).context(on("make", &link))?;
+        let link = path.with_extension("blob");
+        fs::hard_link(path, &link).context(on("make", &link))?;
         let stored = self.commit_blob(&link, digest.clone(), expected);
         // The rename leaves the link in place if the blob is already this file.
         let _ = fs::remove_file(&link);
@@ -112,13 +117,13 @@ impl ImageStore {
         Ok(images)
     }
 
-    fn import_docker_image(&self, parts: &Parts, image: &SavedImage) -> Result<NamedManifest> {
-        let (config, config_bytes) = self.store_part(parts, image.config.as_ref(), None)?;
+    fn import_docker_image(&self, extracted: &ExtractedArchive, image: &SavedImage) -> Result<NamedManifest> {
+        let (config, config_bytes) = self.store_entry(extracted, image.config.as_ref(), None)?;
         let blob: ConfigBlob = self.document(&config)?;
 
         let mut layers = Vec::new();
         for (index, name) in image.layers.iter().enumerate() {
-            let (digest, size) = self.store_part(parts, name.as_ref(), None)?;
+            let (digest, size) = self.store_entry(extracted, name.as_ref(), None)?;
             let is_uncompressed = blob.rootfs.diff_ids.get(index).is_some_and(|diff_id| diff_id == digest.as_str());
             let media_type = if is_uncompressed { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
             layers.push(Descriptor { media_type, digest: digest.to_string(), size, ..Descriptor::default() });
@@ -241,27 +246,27 @@ fn not_an_archive() -> Error {
 }
 
 /// An archive's regular files, extracted under numeric names. Links are aliases of their targets.
-struct Parts {
-    files: BTreeMap<PathBuf, Part>,
+struct ExtractedArchive {
+    files: BTreeMap<PathBuf, ExtractedFile>,
 }
 
 #[derive(Clone)]
-struct Part {
-    place: PathBuf,
+struct ExtractedFile {
+    path: PathBuf,
     digest: Digest,
     bytes: u64,
 }
 
-impl Parts {
-    fn read(source: impl Read, dir: &Path) -> Result<Parts> {
+impl ExtractedArchive {
+    fn read(source: impl Read, dir: &Path) -> Result<ExtractedArchive> {
         let action = || "read the image archive".to_owned();
         let mut files = BTreeMap::new();
         let mut links: Vec<(PathBuf, PathBuf)> = Vec::new();
         let mut remaining_bytes = CONTENT_BYTES_MAX;
         let mut archive = tar::Archive::new(TarGuard::new(decompress(source).context(action)?));
         for (number, entry) in archive.entries().context(action)?.enumerate() {
-            if number >= PARTS_MAX {
-                return Err(format_error(&format!("it has more than {PARTS_MAX} entries")));
+            if number >= ENTRIES_MAX {
+                return Err(format_error(&format!("it has more than {ENTRIES_MAX} entries")));
             }
 
             let mut entry = match entry {
@@ -275,16 +280,16 @@ impl Parts {
             let link = entry.link_name().context(action)?.map(|link| link.into_owned());
             match (entry.header().entry_type(), link) {
                 (tar::EntryType::Regular, _) => {
-                    let place = dir.join(number.to_string());
-                    let file = fs::File::create(&place).context(on("write", &place))?;
+                    let path = dir.join(number.to_string());
+                    let file = fs::File::create(&path).context(on("write", &path))?;
                     let mut file = io::BufWriter::with_capacity(1 << 18, file);
                     let mut content = Hashing::new((&mut entry).take(remaining_bytes.saturating_add(1)));
-                    io::copy(&mut content, &mut file).and_then(|_| file.flush()).context(on("write", &place))?;
+                    io::copy(&mut content, &mut file).and_then(|_| file.flush()).context(on("write", &path))?;
                     let (_, digest, bytes) = content.finish();
                     remaining_bytes = remaining_bytes
                         .checked_sub(bytes)
                         .ok_or_else(|| format_error(&format!("it has more than {CONTENT_BYTES_MAX} bytes")))?;
-                    files.insert(name, Part { place, digest, bytes });
+                    files.insert(name, ExtractedFile { path, digest, bytes });
                 }
                 (tar::EntryType::Symlink, Some(link)) => {
                     let target = sys::clean(&name.parent().unwrap_or(Path::new("")).join(link));
@@ -296,21 +301,21 @@ impl Parts {
         }
 
         for (name, target) in links {
-            if let Some(place) = files.get(&target).cloned() {
-                files.insert(name, place);
+            if let Some(part) = files.get(&target).cloned() {
+                files.insert(name, part);
             }
         }
-        Ok(Parts { files })
+        Ok(ExtractedArchive { files })
     }
 
-    fn find(&self, name: &Path) -> Result<&Part> {
+    fn find(&self, name: &Path) -> Result<&ExtractedFile> {
         let part = self.files.get(&sys::clean(name));
         part.ok_or_else(|| format_error(&format!("{} is referenced but missing", name.display())))
     }
 
     fn open(&self, name: &str) -> Result<fs::File> {
-        let place = &self.find(name.as_ref())?.place;
-        fs::File::open(place).context(on("read", place))
+        let path = &self.find(name.as_ref())?.path;
+        fs::File::open(path).context(on("read", path))
     }
 
     fn document<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {

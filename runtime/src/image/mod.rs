@@ -162,13 +162,13 @@ pub fn architecture() -> &'static str {
 
 /// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|cause| Error::Task { what: "an image task failed", cause })?
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|cause| Error::Task { what: "an image task failed", cause })?
 }
 
 /// The entry of an index that a machine of this architecture can run.
 fn choose_for<'m>(manifests: &'m [Descriptor], architecture: &str) -> Option<&'m Descriptor> {
-    let fits = |entry: &&Descriptor| {
+    let matches_platform = |entry: &&Descriptor| {
         entry.platform.as_ref().is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
     };
     let has_no_platform = |entry: &&Descriptor| entry.platform.is_none();
@@ -177,7 +177,7 @@ fn choose_for<'m>(manifests: &'m [Descriptor], architecture: &str) -> Option<&'m
         let variant = entry.platform.as_ref().map_or("", |platform| platform.variant.trim_start_matches('v'));
         if matches!((architecture, variant), ("amd64", "1") | ("arm64", "8")) { "" } else { variant }
     };
-    manifests.iter().filter(fits).min_by_key(level).or_else(|| manifests.iter().find(has_no_platform))
+    manifests.iter().filter(matches_platform).min_by_key(level).or_else(|| manifests.iter().find(has_no_platform))
 }
 
 #[cfg(test)]

@@ -26,14 +26,14 @@ pub struct ImageName {
 impl ImageName {
     /// Parses a name in long or short form.
     pub fn parse(text: &str) -> Result<ImageName> {
-        let bad = |reason: &str| Error::Invalid { what: "image name", value: text.into(), reason: reason.into() };
+        let invalid = |reason: &str| Error::Invalid { what: "image name", value: text.into(), reason: reason.into() };
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(Digest::parse(digest)?)),
             None => (text, None),
         };
-        let last_slash = rest.rfind('/').map_or(0, |at| at + 1);
-        let (path, tag) = match rest[last_slash..].find(':') {
-            Some(at) => (&rest[..last_slash + at], Some(&rest[last_slash + at + 1..])),
+        let name_start = rest.rfind('/').map_or(0, |index| index + 1);
+        let (path, tag) = match rest[name_start..].find(':') {
+            Some(index) => (&rest[..name_start + index], Some(&rest[name_start + index + 1..])),
             None => (rest, None),
         };
 
@@ -47,32 +47,34 @@ impl ImageName {
         let is_official = registry == DEFAULT_REGISTRY && !repository.contains('/');
         let repository = if is_official { format!("library/{repository}") } else { repository };
 
-        let part_ok = |part: &str| {
+        let is_valid_part = |part: &str| {
             let is_edge =
                 |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
             let is_inner =
                 |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'.' | b'_' | b'-');
             is_edge(part.bytes().next()) && is_edge(part.bytes().last()) && part.bytes().all(is_inner)
         };
-        if path.is_empty() || !repository.split('/').all(part_ok) || repository.len() > 255 {
-            return Err(bad("a repository is made of lower-case letters, digits and . _ - in parts separated by /"));
+        if path.is_empty() || !repository.split('/').all(is_valid_part) || repository.len() > 255 {
+            return Err(invalid(
+                "a repository is made of lower-case letters, digits and . _ - in parts separated by /",
+            ));
         }
 
         if !registry
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'[' | b']'))
         {
-            return Err(bad("a registry is a host name, perhaps with a port"));
+            return Err(invalid("a registry is a host name, perhaps with a port"));
         }
 
-        let tag_ok = |tag: &str| {
+        let is_valid_tag = |tag: &str| {
             let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             (1..=128).contains(&tag.len())
                 && tag.bytes().next().is_some_and(is_word)
                 && tag.bytes().all(|byte| is_word(byte) || byte == b'.' || byte == b'-')
         };
-        if tag.is_some_and(|tag| !tag_ok(tag)) {
-            return Err(bad("a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _"));
+        if tag.is_some_and(|tag| !is_valid_tag(tag)) {
+            return Err(invalid("a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _"));
         }
 
         let tag = tag.or(if digest.is_none() { Some("latest") } else { None }).map(str::to_owned);
@@ -81,8 +83,8 @@ impl ImageName {
 
     /// The name without `library/`, under which earlier releases stored `docker.io/nginx`.
     pub fn without_library(&self) -> Option<ImageName> {
-        let short = self.repository.strip_prefix("library/").filter(|short| !short.contains('/'))?;
-        (self.registry == DEFAULT_REGISTRY).then(|| ImageName { repository: short.into(), ..self.clone() })
+        let short_name = self.repository.strip_prefix("library/").filter(|short_name| !short_name.contains('/'))?;
+        (self.registry == DEFAULT_REGISTRY).then(|| ImageName { repository: short_name.into(), ..self.clone() })
     }
 
     /// Registry and repository.

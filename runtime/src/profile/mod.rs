@@ -220,10 +220,11 @@ impl Rule {
         if arguments.is_empty() {
             return Ok(vec![vec![verdict(action)]]);
         }
-        let repeats = arguments
+
+        let has_repeated_argument = arguments
             .iter()
             .enumerate()
-            .any(|(at, comparison)| arguments[..at].iter().any(|other| other.index == comparison.index));
+            .any(|(position, comparison)| arguments[..position].iter().any(|other| other.index == comparison.index));
         let body = |comparisons: &[Comparison]| {
             // Built backwards, so that each comparison knows its distance to the last instruction, which starts the
             // next rule.
@@ -231,7 +232,7 @@ impl Rule {
                 Ok([comparison.or_skip(rest.len() as u8 - 1)?, rest].concat())
             })
         };
-        arguments.chunks(if repeats { 1 } else { arguments.len() }).map(body).collect()
+        arguments.chunks(if has_repeated_argument { 1 } else { arguments.len() }).map(body).collect()
     }
 }
 
@@ -247,7 +248,7 @@ impl Comparison {
         let load_high = load(ARGUMENTS + 8 * self.index + 4);
         let load_low = load(ARGUMENTS + 8 * self.index);
         let (high, low) = halves(self.value);
-        let (test, yes, no) = match self.op.as_str() {
+        let (test, if_true, if_false) = match self.op.as_str() {
             "SCMP_CMP_EQ" => (BPF_JEQ, 0, skip),
             "SCMP_CMP_NE" => (BPF_JEQ, skip, 0),
             "SCMP_CMP_GT" => (BPF_JGT, 0, skip),
@@ -256,20 +257,20 @@ impl Comparison {
             "SCMP_CMP_LT" => (BPF_JGE, skip, 0),
             "SCMP_CMP_MASKED_EQ" => {
                 let and = |mask| Instruction((BPF_ALU | BPF_AND) as u16, 0, 0, mask);
-                let wanted = halves(self.value_two & self.value);
-                let upper = [load_high, and(high), jump(BPF_JEQ, wanted.0, 0, skip + 3)];
-                return Ok([upper, [load_low, and(low), jump(BPF_JEQ, wanted.1, 0, skip)]].concat());
+                let (expected_high, expected_low) = halves(self.value_two & self.value);
+                let upper = [load_high, and(high), jump(BPF_JEQ, expected_high, 0, skip + 3)];
+                return Ok([upper, [load_low, and(low), jump(BPF_JEQ, expected_low, 0, skip)]].concat());
             }
             other => return Err(InvalidProfile::UnknownComparison(other.into())),
         };
 
-        let above = if test == BPF_JEQ { no } else { yes };
+        let if_greater = if test == BPF_JEQ { if_false } else { if_true };
         Ok(vec![
             load_high,
-            jump(BPF_JGT, high, above + 3, 0),
-            jump(BPF_JEQ, high, 0, no + 2),
+            jump(BPF_JGT, high, if_greater + 3, 0),
+            jump(BPF_JEQ, high, 0, if_false + 2),
             load_low,
-            jump(test, low, yes, no),
+            jump(test, low, if_true, if_false),
         ])
     }
 }
@@ -301,8 +302,8 @@ fn flag(name: &str) -> Result<libc::c_ulong, InvalidProfile> {
 /// The prologue of every filter, which leaves the call's number loaded.
 fn known_calls_only() -> Result<Vec<Instruction>, InvalidProfile> {
     let (arch, _) = syscalls::native().ok_or(InvalidProfile::UnknownArchitecture)?;
-    let foreign = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), verdict(libc::SECCOMP_RET_KILL_PROCESS)];
-    Ok([foreign, [load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]].concat())
+    let architecture_check = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), verdict(libc::SECCOMP_RET_KILL_PROCESS)];
+    Ok([architecture_check, [load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]].concat())
 }
 
 fn failure(errno: i32) -> Instruction {
@@ -313,8 +314,8 @@ fn load(offset: u32) -> Instruction {
     Instruction((BPF_LD | BPF_ABS) as u16, 0, 0, offset)
 }
 
-fn jump(test: u32, value: u32, yes: u8, no: u8) -> Instruction {
-    Instruction((BPF_JMP | test) as u16, yes, no, value)
+fn jump(test: u32, value: u32, if_true: u8, if_false: u8) -> Instruction {
+    Instruction((BPF_JMP | test) as u16, if_true, if_false, value)
 }
 
 fn verdict(action: u32) -> Instruction {

@@ -17,18 +17,18 @@ impl Credentials {
     /// A helper that fails is logged, and the configuration's `auths` are used.
     pub fn from_user_config(text: &[u8], image: &ImageName) -> Option<Credentials> {
         let config: Value = serde_json::from_slice(text).ok()?;
-        let stored = helper(&config, &image.registry).and_then(|(name, server)| {
+        let stored = find_helper(&config, &image.registry).and_then(|(name, server)| {
             let program = format!("docker-credential-{name}");
-            let failed =
+            let log_failure =
                 |error: &io::Error| tracing::warn!("cannot get credentials for {server} from {program}: {error}");
-            get(Command::new(&program), server).inspect_err(failed).ok()?
+            run_helper(Command::new(&program), server).inspect_err(log_failure).ok()?
         });
         stored.or_else(|| Credentials::from_docker_config(text, image))
     }
 }
 
 /// The helper for a registry, and the server name under which `docker login` stores its credentials.
-fn helper<'a>(config: &'a Value, registry: &'a str) -> Option<(&'a str, &'a str)> {
+fn find_helper<'a>(config: &'a Value, registry: &'a str) -> Option<(&'a str, &'a str)> {
     let server = if registry == "docker.io" { "https://index.docker.io/v1/" } else { registry };
     let registry_helper = [server, registry].into_iter().find_map(|key| config["credHelpers"][key].as_str());
     let name = registry_helper.or(config["credsStore"].as_str())?;
@@ -48,7 +48,7 @@ impl Failure {
     }
 }
 
-fn get(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
+fn run_helper(mut helper: Command, server: &str) -> io::Result<Option<Credentials>> {
     let mut child = helper.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     if let Some(mut input) = child.stdin.take() {
         // A helper that exits without reading reports why by its status.
@@ -76,10 +76,10 @@ mod tests {
     #[test]
     fn a_registrys_own_helper_takes_precedence() {
         let config = serde_json::json!({"credsStore": "pass", "credHelpers": {"gcr.io": "gcloud", "x.io": "../x"}});
-        assert_eq!(helper(&config, "gcr.io"), Some(("gcloud", "gcr.io")));
-        assert_eq!(helper(&config, "docker.io"), Some(("pass", "https://index.docker.io/v1/")));
-        assert_eq!(helper(&config, "x.io"), None);
-        assert_eq!(helper(&Value::Null, "gcr.io"), None);
+        assert_eq!(find_helper(&config, "gcr.io"), Some(("gcloud", "gcr.io")));
+        assert_eq!(find_helper(&config, "docker.io"), Some(("pass", "https://index.docker.io/v1/")));
+        assert_eq!(find_helper(&config, "x.io"), None);
+        assert_eq!(find_helper(&Value::Null, "gcr.io"), None);
     }
 
     #[test]
@@ -87,7 +87,7 @@ mod tests {
         let run = |script: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", script]);
-            get(command, "gcr.io").map(|found| found.map(|found| (found.username, found.password))).map_err(drop)
+            run_helper(command, "gcr.io").map(|found| found.map(|found| (found.username, found.password))).map_err(drop)
         };
         let echo = r#"printf '{"Username":"%s","Secret":"%s"}' "$0" "$(cat)""#;
         assert_eq!(run(echo), Ok(Some(("get".into(), "gcr.io".into()))));

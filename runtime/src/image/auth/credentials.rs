@@ -87,8 +87,9 @@ fn decode(entry: &Value) -> Option<Credentials> {
 /// component matches too, but last.
 fn rank(key: &str, repository: &str) -> Option<(bool, (usize, usize))> {
     let prefix = format!("{}/", key.trim_end_matches('/'));
-    let is_whole = pattern::covers(&prefix, repository);
-    (is_whole || pattern::covers(key, repository)).then(|| (is_whole, pattern::specificity(&prefix)))
+    let is_component_match = pattern::covers(&prefix, repository);
+    (is_component_match || pattern::covers(key, repository))
+        .then(|| (is_component_match, pattern::specificity(&prefix)))
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 /// pattern's path is a prefix.
 pub fn covers(pattern: &str, repository: &str) -> bool {
     let (hosts, port, prefix) = pattern_parts(pattern);
-    let (host, own_port, path) = parts(repository);
+    let (host, repository_port, path) = parts(repository);
     let globs = hosts.split('.');
     let labels = host.split('.');
-    port == own_port
+    port == repository_port
         && path.starts_with(prefix)
         && globs.clone().count() == labels.clone().count()
         && globs.zip(labels).all(|(glob, label)| glob_matches(glob, label))
@@ -44,8 +44,13 @@ fn parts(text: &str) -> (&str, &str, &str) {
 fn glob_matches(glob: &str, label: &str) -> bool {
     let Some((head, rest)) = glob.split_once('*') else { return glob == label };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(between) = label.strip_prefix(head).and_then(|left| left.strip_suffix(tail)) else { return false };
-    middle.split('*').try_fold(between, |left, part| Some(&left[left.find(part)? + part.len()..])).is_some()
+    let Some(between) = label.strip_prefix(head).and_then(|remaining| remaining.strip_suffix(tail)) else {
+        return false;
+    };
+    middle
+        .split('*')
+        .try_fold(between, |remaining, part| Some(&remaining[remaining.find(part)? + part.len()..]))
+        .is_some()
 }
 
 #[cfg(test)]

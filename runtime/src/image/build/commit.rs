@@ -61,8 +61,11 @@ impl ImageStore {
     /// Converts a directory below [`ImageStore::scratch`] to a layer name like those of [`ImageStore::names`].
     pub fn layer_name_of(&self, dir: &Path) -> String {
         let layers = self.layers_dir();
-        let below = layers.parent().and_then(|top| dir.strip_prefix(top).ok());
-        below.map_or_else(|| dir.to_owned(), |below| Path::new("..").join(below)).to_string_lossy().into_owned()
+        let relative = layers.parent().and_then(|store_dir| dir.strip_prefix(store_dir).ok());
+        relative
+            .map_or_else(|| dir.to_owned(), |relative| Path::new("..").join(relative))
+            .to_string_lossy()
+            .into_owned()
     }
 
     /// Whether a layer is stored both unpacked and as a blob.
@@ -82,9 +85,9 @@ impl ImageStore {
         writable_dir: Option<&Path>,
         work: impl FnOnce(&OwnedFd) -> T + Send,
     ) -> Result<T> {
-        let place = self.scratch()?;
-        let root = place.path().join("root");
-        let empty = place.path().join("empty");
+        let scratch = self.scratch()?;
+        let root = scratch.path().join("root");
+        let empty = scratch.path().join("empty");
         for dir in [&root, &empty] {
             fs::create_dir(dir).context(on("make", dir))?;
         }
@@ -106,22 +109,22 @@ impl ImageStore {
         dir: &Path,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<LayerRecord> {
-        let temporary = self.temporary();
+        let temp_path = self.temporary();
         let action = || "write a layer".to_owned();
-        let file = fs::File::create(&temporary).context(on("write", &temporary))?;
+        let file = fs::File::create(&temp_path).context(on("write", &temp_path))?;
         let written = compress(file, write);
         if written.is_err() {
-            let _ = fs::remove_file(&temporary);
+            let _ = fs::remove_file(&temp_path);
         }
         let layer = written.context(action)?;
 
         let blob = self.blob_path(&layer.blob);
-        fs::rename(&temporary, &blob).context(on("store", &blob))?;
+        fs::rename(&temp_path, &blob).context(on("store", &blob))?;
 
-        let place = self.layers_dir().join(layer.dir_name());
+        let layer_dir = self.layers_dir().join(layer.dir_name());
         // The same layer may have been stored concurrently.
-        match fs::rename(dir, &place) {
-            Err(error) if !place.is_dir() => Err(error).context(on("store", &place)),
+        match fs::rename(dir, &layer_dir) {
+            Err(error) if !layer_dir.is_dir() => Err(error).context(on("store", &layer_dir)),
             _ => Ok(layer),
         }
     }
@@ -159,9 +162,9 @@ impl ImageStore {
         let file = fs::File::open(&path).context(on("read", &path))?;
         let size = file.metadata().context(on("read", &path))?.len();
 
-        let mut head = Vec::new();
-        file.take(4).read_to_end(&mut head).context(on("read", &path))?;
-        let compression = match head.as_slice() {
+        let mut magic = Vec::new();
+        file.take(4).read_to_end(&mut magic).context(on("read", &path))?;
+        let compression = match magic.as_slice() {
             [0x1f, 0x8b, ..] => "+gzip",
             [0x28, 0xb5, 0x2f, 0xfd] => "+zstd",
             _ => "",

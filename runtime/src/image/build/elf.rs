@@ -23,34 +23,49 @@ struct Dependencies {
     search: Vec<String>,
 }
 
-/// Loader and libraries of a program, all of them, as absolute paths. Empty for static programs and scripts.
+/// A `PT_LOAD` segment, which maps a part of the file to virtual addresses.
+struct Segment {
+    address: u64,
+    length: u64,
+    offset: u64,
+}
+
+impl Segment {
+    fn contains(&self, address: u64) -> bool {
+        (self.address..self.address.saturating_add(self.length)).contains(&address)
+    }
+}
+
+/// The absolute paths of a program's loader and transitive libraries. Empty for static programs and scripts.
 pub fn libraries(program: &Path) -> Result<BTreeSet<PathBuf>> {
     let system = system_dirs();
-    let mut found = BTreeSet::new();
-    let mut todo = vec![program.to_owned()];
-    while let Some(file) = todo.pop() {
+    let mut paths = BTreeSet::new();
+    let mut pending = vec![program.to_owned()];
+    while let Some(file) = pending.pop() {
         let bytes = fs::read(&file).context(on("read", &file))?;
-        let needs = parse(&bytes).unwrap_or_default();
-        if let Some(loader) = needs.loader {
-            found.insert(PathBuf::from(loader));
+        let dependencies = parse(&bytes).unwrap_or_default();
+        if let Some(loader) = dependencies.loader {
+            paths.insert(PathBuf::from(loader));
         }
 
         let origin = file.parent().unwrap_or(Path::new("/")).to_string_lossy().into_owned();
-        let search_dirs =
-            needs.search.iter().map(|dir| PathBuf::from(dir.replace("$ORIGIN", &origin).replace("${ORIGIN}", &origin)));
+        let search_dirs = dependencies
+            .search
+            .iter()
+            .map(|dir| PathBuf::from(dir.replace("$ORIGIN", &origin).replace("${ORIGIN}", &origin)));
         let dirs: Vec<PathBuf> = search_dirs.chain(system.iter().cloned()).collect();
-        for library in needs.libraries {
-            let place = dirs.iter().map(|dir| dir.join(&library)).find(|path| path.exists());
-            let place = place.ok_or_else(|| Error::NotFound {
+        for library in dependencies.libraries {
+            let path = dirs.iter().map(|dir| dir.join(&library)).find(|path| path.exists());
+            let path = path.ok_or_else(|| Error::NotFound {
                 kind: "library",
                 name: format!("{library} (for {})", file.display()),
             })?;
-            if found.insert(place.clone()) {
-                todo.push(place);
+            if paths.insert(path.clone()) {
+                pending.push(path);
             }
         }
     }
-    Ok(found)
+    Ok(paths)
 }
 
 fn system_dirs() -> Vec<PathBuf> {
@@ -74,57 +89,56 @@ fn parse(bytes: &[u8]) -> Option<Dependencies> {
         return None;
     }
 
-    let number = |at: u64, width: usize| -> Option<u64> {
-        let at = usize::try_from(at).ok()?;
-        let slice = bytes.get(at..at.checked_add(width)?)?;
+    let number = |position: u64, width: usize| -> Option<u64> {
+        let position = usize::try_from(position).ok()?;
+        let slice = bytes.get(position..position.checked_add(width)?)?;
         Some(slice.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
-    let text = |at: u64| -> Option<String> {
-        let rest = bytes.get(usize::try_from(at).ok()?..)?;
+    let text = |position: u64| -> Option<String> {
+        let rest = bytes.get(usize::try_from(position).ok()?..)?;
         let end = rest.iter().position(|byte| *byte == 0)?;
         Some(String::from_utf8_lossy(&rest[..end]).into_owned())
     };
 
-    let table = number(32, 8)?;
-    let size = number(54, 2)?;
-    let count = number(56, 2)?;
-    let mut needs = Dependencies::default();
+    let header_table = number(32, 8)?;
+    let header_size = number(54, 2)?;
+    let header_count = number(56, 2)?;
+    let mut dependencies = Dependencies::default();
     let mut segments = Vec::new();
     let mut dynamic = None;
-    for index in 0..count {
-        let at = table.checked_add(index * size)?;
-        let kind = number(at, 4)?;
-        let offset = number(at + 8, 8)?;
-        let address = number(at + 16, 8)?;
-        let length = number(at + 32, 8)?;
+    for index in 0..header_count {
+        let position = header_table.checked_add(index * header_size)?;
+        let kind = number(position, 4)?;
+        let offset = number(position + 8, 8)?;
+        let address = number(position + 16, 8)?;
+        let length = number(position + 32, 8)?;
         match kind {
-            PT_LOAD => segments.push((address, length, offset)),
+            PT_LOAD => segments.push(Segment { address, length, offset }),
             PT_DYNAMIC => dynamic = Some((offset, length)),
-            PT_INTERP => needs.loader = text(offset),
+            PT_INTERP => dependencies.loader = text(offset),
             _ => {}
         }
     }
 
-    let Some((offset, length)) = dynamic else { return Some(needs) };
+    let Some((offset, length)) = dynamic else { return Some(dependencies) };
     let entries: Vec<(u64, u64)> = (0..length / 16)
         .map_while(|index| Some((number(offset + index * 16, 8)?, number(offset + index * 16 + 8, 8)?)))
         .collect();
     let address = entries.iter().find(|(tag, _)| *tag == DT_STRTAB)?.1;
-    let (start, _, file) =
-        segments.iter().find(|(start, length, _)| (*start..start.saturating_add(*length)).contains(&address))?;
-    let strings = address - start + file;
+    let segment = segments.iter().find(|segment| segment.contains(address))?;
+    let string_table = address - segment.address + segment.offset;
 
     for (tag, value) in entries {
         match tag {
             0 => break,
-            DT_NEEDED => needs.libraries.push(text(strings.checked_add(value)?)?),
+            DT_NEEDED => dependencies.libraries.push(text(string_table.checked_add(value)?)?),
             DT_RPATH | DT_RUNPATH => {
-                needs.search.extend(text(strings.checked_add(value)?)?.split(':').map(str::to_owned))
+                dependencies.search.extend(text(string_table.checked_add(value)?)?.split(':').map(str::to_owned))
             }
             _ => {}
         }
     }
-    Some(needs)
+    Some(dependencies)
 }
 
 #[cfg(test)]

@@ -36,11 +36,11 @@ impl ImageBuilder {
     /// Programs of this host with their loader and libraries: (`path on the host`, `path in the image`).
     pub fn from_host_binaries(programs: &[(&Path, &str)]) -> Result<ImageBuilder> {
         let mut builder = ImageBuilder::new();
-        for (host, inside) in programs {
-            builder = builder.host_file(host, inside);
+        for (host, image_path) in programs {
+            builder = builder.host_file(host, image_path);
             for library in elf::libraries(host)? {
-                let inside = library.to_string_lossy().into_owned();
-                builder = builder.host_file(&library, &inside);
+                let image_path = library.to_string_lossy().into_owned();
+                builder = builder.host_file(&library, &image_path);
             }
         }
         Ok(builder)

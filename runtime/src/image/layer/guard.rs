@@ -28,11 +28,11 @@ enum Expect {
     /// A header, possibly partly read.
     Header,
     /// A continuation of a sparse file's map (GNU), then content of that length.
-    SparseMap { then: u64 },
-    /// An extended record that is being read; `kept` for a PAX record, whose `size` counts for the next entry.
-    Record { left: u64, padding: u64, kept: bool },
+    SparseMap { content_bytes: u64 },
+    /// An extended record that is being read. A PAX record is stored, because its `size` applies to the next entry.
+    Record { remaining: u64, padding: u64, is_pax: bool },
     /// Content and padding.
-    Content { left: u64 },
+    Content { remaining: u64 },
     /// After the end-of-archive marker; the rest is ignored.
     End,
 }
@@ -78,63 +78,64 @@ impl<R: Read> TarGuard<R> {
         self.pax.clone()
     }
 
-    fn follow(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    fn track(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let taken = match &mut self.expect {
+            let consumed = match &mut self.expect {
                 Expect::End => bytes.len(),
-                Expect::Content { left } => {
-                    let taken = length(bytes, *left);
-                    *left -= taken as u64;
-                    if *left == 0 {
+                Expect::Content { remaining } => {
+                    let consumed = capped_length(bytes, *remaining);
+                    *remaining -= consumed as u64;
+                    if *remaining == 0 {
                         self.expect = Expect::Header;
                     }
-                    taken
+                    consumed
                 }
-                Expect::Record { left, padding, kept } if *left > 0 => {
-                    let taken = length(bytes, *left);
-                    *left -= taken as u64;
-                    if *kept {
-                        self.record.extend_from_slice(&bytes[..taken]);
+                Expect::Record { remaining, padding, is_pax } if *remaining > 0 => {
+                    let consumed = capped_length(bytes, *remaining);
+                    *remaining -= consumed as u64;
+                    if *is_pax {
+                        self.record.extend_from_slice(&bytes[..consumed]);
                     }
-                    if *left == 0 {
+                    if *remaining == 0 {
                         let padding = *padding;
                         self.end_record();
-                        self.expect = content(padding);
+                        self.expect = expect_content(padding);
                     }
-                    taken
+                    consumed
                 }
                 Expect::Record { padding, .. } => {
                     let padding = *padding;
-                    self.expect = content(padding);
+                    self.expect = expect_content(padding);
                     0
                 }
                 Expect::Header | Expect::SparseMap { .. } => {
-                    let taken = bytes.len().min(BLOCK - self.block.len());
-                    self.block.extend_from_slice(&bytes[..taken]);
+                    let consumed = bytes.len().min(BLOCK - self.block.len());
+                    self.block.extend_from_slice(&bytes[..consumed]);
                     if self.block.len() == BLOCK {
                         let block = std::mem::take(&mut self.block);
                         self.read_block(&block)?;
                     }
-                    taken
+                    consumed
                 }
             };
-            bytes = &bytes[taken..];
+            bytes = &bytes[consumed..];
         }
         Ok(())
     }
 
     fn read_block(&mut self, block: &[u8]) -> io::Result<()> {
-        if let Expect::SparseMap { then } = self.expect {
+        if let Expect::SparseMap { content_bytes } = self.expect {
             // The last used byte indicates whether another block follows (GNU tar manual, "Basic Tar Format").
-            self.expect = if block[504] == 0 { content(then) } else { Expect::SparseMap { then } };
-            return self.count();
+            self.expect =
+                if block[504] == 0 { expect_content(content_bytes) } else { Expect::SparseMap { content_bytes } };
+            return self.count_entry();
         }
         if block.iter().all(|byte| *byte == 0) {
             self.expect = Expect::End;
             return Ok(());
         }
 
-        self.count()?;
+        self.count_entry()?;
         let header = tar::Header::from_byte_slice(block);
         let kind = header.entry_type();
         let size = header.entry_size()?;
@@ -149,15 +150,16 @@ impl<R: Read> TarGuard<R> {
                 )));
             }
             self.record.clear();
-            let is_kept = kind.is_pax_local_extensions();
-            self.expect = Expect::Record { left: size, padding: pad_to_block(size)? - size, kept: is_kept };
+            let is_pax = kind.is_pax_local_extensions();
+            self.expect = Expect::Record { remaining: size, padding: pad_to_block(size)? - size, is_pax };
             return Ok(());
         }
 
         let size = self.size.take().unwrap_or(size);
         let padded_size = pad_to_block(size)?;
         let is_extended = kind.is_gnu_sparse() && header.as_gnu().is_some_and(|gnu| gnu.is_extended());
-        self.expect = if is_extended { Expect::SparseMap { then: padded_size } } else { content(padded_size) };
+        self.expect =
+            if is_extended { Expect::SparseMap { content_bytes: padded_size } } else { expect_content(padded_size) };
         Ok(())
     }
 
@@ -173,7 +175,7 @@ impl<R: Read> TarGuard<R> {
         }
     }
 
-    fn count(&mut self) -> io::Result<()> {
+    fn count_entry(&mut self) -> io::Result<()> {
         self.entries += 1;
         if self.entries > ENTRIES_MAX {
             return Err(limit_exceeded(&format!("more than {ENTRIES_MAX} entries")));
@@ -182,12 +184,12 @@ impl<R: Read> TarGuard<R> {
     }
 }
 
-fn content(left: u64) -> Expect {
-    if left == 0 { Expect::Header } else { Expect::Content { left } }
+fn expect_content(remaining: u64) -> Expect {
+    if remaining == 0 { Expect::Header } else { Expect::Content { remaining } }
 }
 
-fn length(bytes: &[u8], left: u64) -> usize {
-    usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len())
+fn capped_length(bytes: &[u8], remaining: u64) -> usize {
+    usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len())
 }
 
 fn pad_to_block(size: u64) -> io::Result<u64> {
@@ -202,7 +204,7 @@ pub fn limit_exceeded(reason: &str) -> io::Error {
 impl<R: Read> Read for TarGuard<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.follow(&buffer[..count])?;
+        self.track(&buffer[..count])?;
         Ok(count)
     }
 }

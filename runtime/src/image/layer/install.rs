@@ -19,7 +19,7 @@ use crate::image::store::index::LayerRecord;
 /// A staged layer, deleted on drop unless it is committed.
 pub struct StagedLayer {
     scratch: ScratchDir,
-    place: PathBuf,
+    final_path: PathBuf,
     /// The staging directory and final path of its outline.
     outline: Option<(ScratchDir, PathBuf)>,
 }
@@ -43,36 +43,37 @@ impl ImageStore {
 
     /// Unpacks all missing layers, or none.
     pub(in crate::image) fn unpack_layers(&self, layers: &[LayerRecord]) -> Result<()> {
-        let mut ready: Vec<StagedLayer> = Vec::new();
+        let mut staged: Vec<StagedLayer> = Vec::new();
         for layer in layers {
-            if !ready.iter().any(|have| have.place == self.layer_path(layer)) {
-                ready.extend(
+            if !staged.iter().any(|other| other.final_path == self.layer_path(layer)) {
+                staged.extend(
                     self.stage_layer(layer, LayerVisibility::ThisNode)
                         .map_err(|error| explain_disk_full(error, self.dir()))?,
                 );
             }
         }
-        self.commit_staged(&ready)
+        self.commit_staged(&staged)
     }
 
     /// Unpacks these shareable layers from a streamed OCI archive, without writing their blobs to disk.
     pub fn import_layers(&self, archive: impl Read, layers: &[LayerRecord]) -> Result<()> {
         let action = || "read the image archive".to_owned();
-        let mut ready = Vec::new();
+        let mut staged = Vec::new();
         let mut missing = Vec::from_iter(layers);
         for entry in tar::Archive::new(TarGuard::new(archive)).entries().context(action)? {
             let entry = entry.context(action)?;
-            if let Some(at) = missing.iter().position(|layer| entry.path_bytes().ends_with(layer.blob.hex().as_bytes()))
+            if let Some(index) =
+                missing.iter().position(|layer| entry.path_bytes().ends_with(layer.blob.hex().as_bytes()))
             {
-                let layer = missing.swap_remove(at);
-                ready.push(
+                let layer = missing.swap_remove(index);
+                staged.push(
                     self.unpack_blob(entry, layer, LayerVisibility::Nodes)
                         .map_err(|error| explain_disk_full(error, self.dir()))?,
                 );
             }
         }
 
-        self.commit_staged(&ready)?;
+        self.commit_staged(&staged)?;
         missing.first().map_or(Ok(()), |layer| Err(Error::NotFound { kind: "layer", name: layer.diff_id.to_string() }))
     }
 
@@ -84,8 +85,8 @@ impl ImageStore {
     ) -> Result<Option<StagedLayer>> {
         // The order matters: a concurrent pull commits the layer before it deletes the blob.
         let blob = self.open_blob(&layer.blob);
-        let place = self.layer_path(layer);
-        if place.exists() {
+        let final_path = self.layer_path(layer);
+        if final_path.exists() {
             return Ok(None);
         }
         self.unpack_blob(blob?, layer, visibility).map(Some)
@@ -129,27 +130,28 @@ impl ImageStore {
         // The default mode, for a layer without an entry for its root.
         fs::set_permissions(scratch.path(), PermissionsExt::from_mode(0o755)).context(on("make", scratch.path()))?;
         let is_shared = visibility == LayerVisibility::Nodes && self.hosts().peers.is_some();
-        let beside = is_shared.then(|| self.scratch()).transpose()?;
-        let outline = beside.as_ref().map(|dir| Outline::to(&dir.path().join(OUTLINE))).unwrap_or_default();
+        let outline_dir = is_shared.then(|| self.scratch()).transpose()?;
+        let outline = outline_dir.as_ref().map(|dir| Outline::to(&dir.path().join(OUTLINE))).unwrap_or_default();
         unpack(tar, scratch.path(), &outline, &|| self.has_space(0))
             .context(|| format!("unpack the layer {}", layer.blob))?;
-        let outline = beside.filter(|_| outline.finish()).map(|dir| (dir, self.outlines_dir().join(layer.dir_name())));
-        Ok(StagedLayer { scratch, place: self.layer_path(layer), outline })
+        let outline =
+            outline_dir.filter(|_| outline.finish()).map(|dir| (dir, self.outlines_dir().join(layer.dir_name())));
+        Ok(StagedLayer { scratch, final_path: self.layer_path(layer), outline })
     }
 
     /// Moves staged layers to their final paths, with a single sync.
-    pub(in crate::image) fn commit_staged(&self, ready: &[StagedLayer]) -> Result<()> {
-        if !ready.is_empty() {
+    pub(in crate::image) fn commit_staged(&self, staged: &[StagedLayer]) -> Result<()> {
+        if !staged.is_empty() {
             self.sync()?;
         }
-        for StagedLayer { scratch, place, outline } in ready {
-            match fs::rename(scratch.path(), place) {
+        for StagedLayer { scratch, final_path, outline } in staged {
+            match fs::rename(scratch.path(), final_path) {
                 // The same layer was committed concurrently.
-                Err(_) if place.exists() => {}
-                moved => moved.context(on("store", place))?,
+                Err(_) if final_path.exists() => {}
+                moved => moved.context(on("store", final_path))?,
             }
-            if let Some((beside, place)) = outline {
-                fs::rename(beside.path().join(OUTLINE), place).context(on("store", place))?;
+            if let Some((outline_dir, final_path)) = outline {
+                fs::rename(outline_dir.path().join(OUTLINE), final_path).context(on("store", final_path))?;
             }
         }
         Ok(())

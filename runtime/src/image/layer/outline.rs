@@ -88,33 +88,33 @@ impl<R: Read> Read for OutlineReader<'_, R> {
 
 /// Rebuilds the tar of the unpacked `layer`. If the original had duplicate names, the result differs, which its digest
 /// reveals.
-pub fn rebuild_tar(outline: &Path, layer: &Path, to: &mut impl Write) -> io::Result<()> {
+pub fn rebuild_tar(outline: &Path, layer: &Path, writer: &mut impl Write) -> io::Result<()> {
     let mut records = BufReader::new(GzDecoder::new(File::open(outline)?));
     let root = File::open(layer)?;
 
     while !records.fill_buf()?.is_empty() {
-        let path_bytes = number(&mut records)?;
-        let bytes = number(&mut records)?;
+        let path_bytes = read_u64(&mut records)?;
+        let bytes = read_u64(&mut records)?;
         let mut path = Vec::new();
         match records.by_ref().take(path_bytes).read_to_end(&mut path)? {
-            0 => io::copy(&mut records.by_ref().take(bytes), to)?,
-            _ => io::copy(&mut open_regular(&root, Path::new(OsStr::from_bytes(&path)))?.take(bytes), to)?,
+            0 => io::copy(&mut records.by_ref().take(bytes), writer)?,
+            _ => io::copy(&mut open_regular(&root, Path::new(OsStr::from_bytes(&path)))?.take(bytes), writer)?,
         };
     }
-    to.flush()
+    writer.flush()
 }
 
-fn number(from: &mut impl Read) -> io::Result<u64> {
+fn read_u64(reader: &mut impl Read) -> io::Result<u64> {
     let mut bytes = [0; 8];
-    from.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
+    reader.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
 }
 
 /// Opens a regular file. A later tar entry may have replaced it with a link, or with a device node for this machine's
 /// disk.
 fn open_regular(root: &File, path: &Path) -> io::Result<File> {
-    let found = File::from(sys::open_in_root(root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?);
-    if !found.metadata()?.is_file() {
+    let handle = File::from(sys::open_in_root(root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?);
+    if !handle.metadata()?.is_file() {
         return Err(io::Error::other(format!("{} is not a regular file", path.display())));
     }
-    File::open(sys::fd_path(&found))
+    File::open(sys::fd_path(&handle))
 }

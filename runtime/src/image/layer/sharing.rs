@@ -27,7 +27,7 @@ const MIN_SHARED_BYTES: u64 = 1 << 20;
 const CHUNK_BYTES: u64 = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum decompression ratio. Manifests do not record the tar's size; about 3 is typical.
-const GROWTH_MAX: u64 = 6;
+const COMPRESSION_RATIO_MAX: u64 = 6;
 /// Compressed bytes per second below which a peer is not worth using.
 const RATE_MIN: u64 = 2 << 20;
 
@@ -45,9 +45,9 @@ impl ImageStore {
     }
 
     /// Writes the tar of one of [`ImageStore::shared_layers`].
-    pub fn send_layer(&self, name: &str, to: impl Write) -> Result<()> {
-        let mut to = io::BufWriter::with_capacity(1 << 18, to);
-        let sent = outline::rebuild_tar(&self.outlines_dir().join(name), &self.layers_dir().join(name), &mut to);
+    pub fn send_layer(&self, name: &str, writer: impl Write) -> Result<()> {
+        let mut writer = io::BufWriter::with_capacity(1 << 18, writer);
+        let sent = outline::rebuild_tar(&self.outlines_dir().join(name), &self.layers_dir().join(name), &mut writer);
         sent.context(|| "send a layer".into())
     }
 
@@ -55,22 +55,22 @@ impl ImageStore {
     /// must already be stored.
     pub async fn fetch_from_peers(&self, manifest: &Digest, meter: &ProgressMeter<'_>) -> Result<Vec<LayerRecord>> {
         let image = self.read_image(manifest)?;
-        let described = self.document::<Manifest>(&image.manifest)?.layers;
-        let mut wanted: Vec<(LayerRecord, u64)> = Vec::new();
+        let descriptors = self.document::<Manifest>(&image.manifest)?.layers;
+        let mut to_fetch: Vec<(LayerRecord, u64)> = Vec::new();
         let private = self.private_content("", &[]);
-        for (layer, described) in image.layers.into_iter().zip(described) {
-            let is_here =
+        for (layer, descriptor) in image.layers.into_iter().zip(descriptors) {
+            let is_stored =
                 !private.contains(&layer.dir_name()) && (self.is_blob_redundant(&layer) || self.has_blob(&layer.blob));
-            if !is_here && wanted.iter().all(|(other, _)| other.diff_id != layer.diff_id) {
-                wanted.push((layer, described.size));
+            if !is_stored && to_fetch.iter().all(|(other, _)| other.diff_id != layer.diff_id) {
+                to_fetch.push((layer, descriptor.size));
             }
         }
 
-        let bytes = meter.begin(wanted.iter().map(|(_, size)| *size));
+        let bytes = meter.begin(to_fetch.iter().map(|(_, size)| *size));
         self.ensure_space(bytes).map_err(|error| explain_disk_full(error, self.dir()))?;
 
         let mut missing = Vec::new();
-        for (layer, size) in wanted {
+        for (layer, size) in to_fetch {
             let store = self.clone();
             match self.fetch_layer_from_peer(&layer, size, LayerVisibility::Nodes, meter).await {
                 Some(unpacked) => blocking(move || store.commit_staged(&[unpacked])).await?,
@@ -85,10 +85,10 @@ impl ImageStore {
         &self,
         layer: &LayerRecord,
         size: u64,
-        audience: LayerVisibility,
+        visibility: LayerVisibility,
         meter: &ProgressMeter<'_>,
     ) -> Option<StagedLayer> {
-        let (bytes_max, within) = bounds(layer.blob != layer.diff_id, size);
+        let (bytes_max, timeout) = bounds(layer.blob != layer.diff_id, size);
         let peers = self.hosts().peers.clone()?;
         // The tar and its unpacked files briefly coexist on disk.
         if size < MIN_SHARED_BYTES || !self.has_space(bytes_max.saturating_mul(2)) {
@@ -96,17 +96,17 @@ impl ImageStore {
         }
 
         let mut offer = peers.offer(&layer.dir_name()).await?;
-        let mut counted = 0;
-        let mut reached = |bytes: u64| {
-            meter.count(|progress| progress.bytes = progress.bytes - counted + bytes.min(size));
-            counted = bytes.min(size);
+        let mut reported_bytes = 0;
+        let mut on_progress = |bytes: u64| {
+            meter.count(|progress| progress.bytes = progress.bytes - reported_bytes + bytes.min(size));
+            reported_bytes = bytes.min(size);
         };
-        let unpacked = match self.receive(&mut offer, &layer.diff_id, (bytes_max, within), &mut reached).await {
+        let unpacked = match self.receive(&mut offer, &layer.diff_id, (bytes_max, timeout), &mut on_progress).await {
             Ok(tar) => {
                 let store = self.clone();
                 let layer = layer.clone();
                 // If the verified tar cannot be unpacked, the retry from the image's source reports the error.
-                blocking(move || store.unpack_tar(io::BufReader::with_capacity(1 << 16, tar), &layer, audience))
+                blocking(move || store.unpack_tar(io::BufReader::with_capacity(1 << 16, tar), &layer, visibility))
                     .await
                     .ok()
             }
@@ -116,7 +116,7 @@ impl ImageStore {
             }
         };
 
-        reached(if unpacked.is_some() { size } else { 0 });
+        on_progress(if unpacked.is_some() { size } else { 0 });
         unpacked.inspect(|_| {
             meter.count(|progress| {
                 progress.layers += 1;
@@ -129,35 +129,36 @@ impl ImageStore {
         &self,
         offer: &mut LayerOffer,
         expected: &Digest,
-        (bytes_max, within): (u64, Duration),
-        reached: &mut (dyn FnMut(u64) + Send),
+        (bytes_max, timeout): (u64, Duration),
+        on_progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<fs::File> {
         let mut upload = self.upload()?;
-        let end = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
-            let mut piece = Vec::with_capacity(CHUNK_BYTES as usize);
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
             let mut next = (&mut offer.tar).take(CHUNK_BYTES);
-            let read = timeout_at(end.min(Instant::now() + CHUNK_TIMEOUT), next.read_to_end(&mut piece)).await;
-            if read.unwrap_or_else(|late| Err(late.into())).context(|| "receive a layer".into())? == 0 {
+            let read = timeout_at(deadline.min(Instant::now() + CHUNK_TIMEOUT), next.read_to_end(&mut chunk)).await;
+            let count = read.unwrap_or_else(|elapsed| Err(elapsed.into())).context(|| "receive a layer".into())?;
+            if count == 0 {
                 return upload.into_file("the peer's layer", expected);
             }
 
-            if upload.bytes() + piece.len() as u64 > bytes_max {
+            if upload.bytes() + chunk.len() as u64 > bytes_max {
                 return Err(Error::Format {
                     what: "the layer".into(),
                     reason: format!("it has more than {bytes_max} bytes"),
                 });
             }
 
-            upload = blocking(move || upload.write(&piece).map(|()| upload)).await?;
-            reached(upload.bytes());
+            upload = blocking(move || upload.write(&chunk).map(|()| upload)).await?;
+            on_progress(upload.bytes());
         }
     }
 }
 
 /// The size and time limits for a peer sending a blob of this size.
-fn bounds(is_packed: bool, size: u64) -> (u64, Duration) {
-    let bytes_max = if is_packed { size.saturating_mul(GROWTH_MAX) } else { size };
+fn bounds(is_compressed: bool, size: u64) -> (u64, Duration) {
+    let bytes_max = if is_compressed { size.saturating_mul(COMPRESSION_RATIO_MAX) } else { size };
     (bytes_max, CHUNK_TIMEOUT + Duration::from_secs(size / RATE_MIN))
 }
 

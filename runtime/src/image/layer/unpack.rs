@@ -37,21 +37,21 @@ const ENTRY_BYTES: u64 = 4096;
 
 /// Decompresses a stream if its magic bytes indicate gzip or zstd.
 pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut head = [0u8; 4];
-    let mut have = 0;
-    while have < head.len() {
-        match source.read(&mut head[have..])? {
+    let mut magic = [0u8; 4];
+    let mut filled = 0;
+    while filled < magic.len() {
+        match source.read(&mut magic[filled..])? {
             0 => break,
-            count => have += count,
+            count => filled += count,
         }
     }
 
-    let stream = io::Cursor::new(head[..have].to_vec()).chain(source);
-    if head[..2] == [0x1f, 0x8b] {
+    let stream = io::Cursor::new(magic[..filled].to_vec()).chain(source);
+    if magic[..2] == [0x1f, 0x8b] {
         return Ok(Box::new(flate2::read::MultiGzDecoder::new(stream)));
     }
     // A Zstandard stream may start with a skippable frame, as those of pzstd do.
-    if matches!(head, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
+    if matches!(magic, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]) {
         return Ok(Box::new(MultiFrameDecoder::new(stream)));
     }
     Ok(Box::new(stream))
@@ -129,8 +129,8 @@ struct Tree<'a> {
 
 impl Tree<'_> {
     fn parent(&mut self, path: &Path) -> io::Result<Rc<OwnedFd>> {
-        if let Some((have, fd)) = &self.parent
-            && have == path
+        if let Some((cached_path, fd)) = &self.parent
+            && cached_path == path
         {
             return Ok(fd.clone());
         }
@@ -146,16 +146,16 @@ impl Tree<'_> {
     fn put(&mut self, entry: &mut Entry<impl Read>, metadata: &Metadata, pax: &PaxFields) -> io::Result<()> {
         self.count(ENTRY_BYTES)?;
         let path = &metadata.path;
-        let Some(at) = path.file_name() else {
+        let Some(name) = path.file_name() else {
             // The root itself.
             return Ok(fchmodat(&self.root, ".", metadata.mode, FchmodatFlags::FollowSymlink)?);
         };
 
         let parent = &*self.parent(path.parent().unwrap_or(Path::new("")))?;
-        if self.layer.is_some() && at.as_bytes() == OPAQUE {
+        if self.layer.is_some() && name.as_bytes() == OPAQUE {
             return set_attribute(parent, OsStr::new("."), "trusted.overlay.opaque", b"y");
         }
-        if let Some(hidden) = at.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer.is_some()) {
+        if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer.is_some()) {
             // `.` and `..` are outside the scope of this entry.
             if matches!(hidden, b"" | b"." | b"..") {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid whiteout name"));
@@ -166,31 +166,31 @@ impl Tree<'_> {
 
         match metadata.kind {
             EntryType::Directory => {
-                make_directory(parent, at)?;
-                implicit_dirs::set_explicit(parent, at);
+                make_directory(parent, name)?;
+                implicit_dirs::set_explicit(parent, name);
             }
             EntryType::Symlink => {
-                remove(parent, at)?;
-                symlinkat(metadata.target()?, parent, at)?;
+                remove(parent, name)?;
+                symlinkat(metadata.target()?, parent, name)?;
             }
             // A hard link shares the owner, permissions and times of its target.
-            EntryType::Link => return self.link(parent, at, metadata),
-            EntryType::Char => metadata.make_node(parent, at, SFlag::S_IFCHR)?,
-            EntryType::Block => metadata.make_node(parent, at, SFlag::S_IFBLK)?,
-            EntryType::Fifo => metadata.make_node(parent, at, SFlag::S_IFIFO)?,
+            EntryType::Link => return self.link(parent, name, metadata),
+            EntryType::Char => metadata.make_node(parent, name, SFlag::S_IFCHR)?,
+            EntryType::Block => metadata.make_node(parent, name, SFlag::S_IFBLK)?,
+            EntryType::Fifo => metadata.make_node(parent, name, SFlag::S_IFIFO)?,
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let map = SparseMap::read(pax, entry)?;
                 // A sparse file's content differs from its bytes in the tar.
                 if let Some(outline) = self.layer.filter(|_| map.is_none() && metadata.kind != EntryType::GNUSparse) {
                     outline.file(path, entry.size());
                 }
-                self.write(parent, at, entry, map)?;
+                self.write(parent, name, entry, map)?;
             }
             // Extended headers were read with their entries; anything newer has no meaning for a file system.
             _ => return Ok(()),
         }
 
-        metadata.apply(parent, at)?;
+        metadata.apply(parent, name)?;
         if matches!(metadata.kind, EntryType::Directory | EntryType::Symlink) {
             self.parent = None;
         }
@@ -198,25 +198,25 @@ impl Tree<'_> {
     }
 
     /// Creates a hard link to an earlier entry.
-    fn link(&self, parent: &OwnedFd, at: &OsStr, metadata: &Metadata) -> io::Result<()> {
-        remove(parent, at)?;
+    fn link(&self, parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
+        remove(parent, name)?;
         let target = sys::clean(metadata.target()?);
         let dir = target.parent().unwrap_or(Path::new(""));
         let file = target.file_name().ok_or(io::ErrorKind::InvalidData)?;
         let dir = sys::open_in_root(self.root.as_raw_fd(), dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-        Ok(linkat(&dir, file, parent, at, LinkatFlags::empty())?)
+        Ok(linkat(&dir, file, parent, name, LinkatFlags::empty())?)
     }
 
     fn write(
         &mut self,
         parent: &OwnedFd,
-        at: &OsStr,
+        name: &OsStr,
         content: &mut Entry<impl Read>,
         map: Option<SparseMap>,
     ) -> io::Result<()> {
-        remove(parent, at)?;
+        remove(parent, name)?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
+        let file = fs::File::from(openat(parent, name, flags, Mode::from_bits_truncate(0o600))?);
         let mut file = io::BufWriter::with_capacity(content.size().min(WRITE_BYTES) as usize, file);
         let Some(map) = map else { return self.copy(content, &mut file) };
 
@@ -247,10 +247,11 @@ impl Tree<'_> {
     /// Counts bytes written rather than read, because a few archive bytes can expand to any size.
     fn count(&mut self, bytes: u64) -> io::Result<()> {
         let before = self.remaining_bytes;
-        let too_much = || limit_exceeded(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether"));
-        self.remaining_bytes = before.checked_sub(bytes).ok_or_else(too_much)?;
-        if before.div_ceil(SPACE_CHECK_BYTES) != self.remaining_bytes.div_ceil(SPACE_CHECK_BYTES) && !(self.has_space)()
-        {
+        let limit_error = || limit_exceeded(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether"));
+        self.remaining_bytes = before.checked_sub(bytes).ok_or_else(limit_error)?;
+
+        let is_check_due = before.div_ceil(SPACE_CHECK_BYTES) != self.remaining_bytes.div_ceil(SPACE_CHECK_BYTES);
+        if is_check_due && !(self.has_space)() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -303,37 +304,37 @@ impl Metadata {
         self.link.as_deref().ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    fn make_node(&self, parent: &OwnedFd, at: &OsStr, kind: SFlag) -> io::Result<()> {
-        remove(parent, at)?;
-        Ok(mknodat(parent, at, kind, self.mode, self.device)?)
+    fn make_node(&self, parent: &OwnedFd, name: &OsStr, kind: SFlag) -> io::Result<()> {
+        remove(parent, name)?;
+        Ok(mknodat(parent, name, kind, self.mode, self.device)?)
     }
 
     /// Sets a new file's owner, attributes, permissions and times.
-    fn apply(&self, parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
+    fn apply(&self, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let (uid, gid) = self.owner;
-        fchownat(parent, at, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        fchownat(parent, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
 
         for (attribute, value) in &self.attributes {
             // Best effort: a file system may lack them, and only security.capability matters to many.
-            let _ = set_attribute(parent, at, attribute, value);
+            let _ = set_attribute(parent, name, attribute, value);
         }
 
         if self.kind != EntryType::Symlink {
             // After chown, which clears set-user-ID bits.
-            fchmodat(parent, at, self.mode, FchmodatFlags::FollowSymlink)?;
+            fchmodat(parent, name, self.mode, FchmodatFlags::FollowSymlink)?;
         }
-        set_time(parent, at, self.mtime);
+        set_time(parent, name, self.mtime);
         Ok(())
     }
 }
 
 /// Creates a directory, leaving an existing one and its contents.
-fn make_directory(parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
-    match mkdirat(parent, at, Mode::from_bits_truncate(0o755)) {
-        Err(nix::Error::EEXIST) if is_directory(parent, at) => Ok(()),
+fn make_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match mkdirat(parent, name, Mode::from_bits_truncate(0o755)) {
+        Err(nix::Error::EEXIST) if is_directory(parent, name) => Ok(()),
         Err(nix::Error::EEXIST) => {
-            remove(parent, at)?;
-            Ok(mkdirat(parent, at, Mode::from_bits_truncate(0o755))?)
+            remove(parent, name)?;
+            Ok(mkdirat(parent, name, Mode::from_bits_truncate(0o755))?)
         }
         result => Ok(result?),
     }

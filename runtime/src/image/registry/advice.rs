@@ -14,11 +14,11 @@ pub struct Attempt<'a> {
 }
 
 /// Formats an error with its causes and the suggested next step.
-pub fn explain(attempt: Attempt<'_>, fault: &RegistryError) -> String {
-    let causes = || std::iter::successors(Some(fault as &(dyn std::error::Error + 'static)), |&error| error.source());
+pub fn explain(attempt: Attempt<'_>, failure: &RegistryError) -> String {
+    let causes = || std::iter::successors(Some(failure as &(dyn std::error::Error + 'static)), |&error| error.source());
     let cause = causes().map(ToString::to_string).collect::<Vec<_>>().join(": ");
 
-    let advice = match fault {
+    let advice = match failure {
         RegistryError::Status(status, _) => advice_for_status(attempt, status.as_u16(), &cause),
         RegistryError::Transport(_) if causes().any(|error| error.is::<BlockedName>()) => None,
         RegistryError::Transport(_) => advice_for_connection(attempt.registry, &cause),
@@ -29,7 +29,7 @@ pub fn explain(attempt: Attempt<'_>, fault: &RegistryError) -> String {
 
 /// What the body of an error response adds to its status.
 #[derive(PartialEq)]
-enum Complaint {
+enum ErrorDetail {
     NeedsTls,
     UnknownBlob,
     UnknownRepository,
@@ -37,15 +37,15 @@ enum Complaint {
     InvalidManifest,
 }
 
-impl Complaint {
+impl ErrorDetail {
     /// Registries and their proxies have no common format, so this looks for OCI error codes and known phrases.
-    fn parse(status: u16, text: &str) -> Option<Complaint> {
+    fn parse(status: u16, text: &str) -> Option<ErrorDetail> {
         Some(match status {
-            400 if text.contains("HTTPS") => Complaint::NeedsTls,
-            404 if text.contains("BLOB_UNKNOWN") => Complaint::UnknownBlob,
-            404 if text.contains("NAME_UNKNOWN") => Complaint::UnknownRepository,
-            400 | 409 | 412 if text.to_ascii_lowercase().contains("immutable") => Complaint::ImmutableTag,
-            400 | 415 if text.contains("MANIFEST_INVALID") => Complaint::InvalidManifest,
+            400 if text.contains("HTTPS") => ErrorDetail::NeedsTls,
+            404 if text.contains("BLOB_UNKNOWN") => ErrorDetail::UnknownBlob,
+            404 if text.contains("NAME_UNKNOWN") => ErrorDetail::UnknownRepository,
+            400 | 409 | 412 if text.to_ascii_lowercase().contains("immutable") => ErrorDetail::ImmutableTag,
+            400 | 415 if text.contains("MANIFEST_INVALID") => ErrorDetail::InvalidManifest,
             _ => return None,
         })
     }
@@ -59,19 +59,19 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
         format!("provide a password for {registry} (for a pod: imagePullSecrets; for a command: Docker's config.json)")
     };
     let mirror = format!("configure a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
-    let complaint = Complaint::parse(status, cause);
+    let detail = ErrorDetail::parse(status, cause);
 
     Some(match status {
-        _ if complaint == Some(Complaint::NeedsTls) => tls_advice(registry),
+        _ if detail == Some(ErrorDetail::NeedsTls) => tls_advice(registry),
         401 | 403 if with_password => {
             "the password is wrong, has expired, or has no access to this repository: check it and the image name"
                 .into()
         }
         401 | 403 => format!("the repository is private or does not exist: check the name, or {authenticate}"),
-        404 if complaint == Some(Complaint::UnknownBlob) => {
+        404 if detail == Some(ErrorDetail::UnknownBlob) => {
             "a blob of the image is missing from the registry: push it again".into()
         }
-        404 if pushing || complaint == Some(Complaint::UnknownRepository) => {
+        404 if pushing || detail == Some(ErrorDetail::UnknownRepository) => {
             "there is no such repository: check the name".into()
         }
         404 => {
@@ -81,10 +81,10 @@ fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<S
         405 if pushing => "it is read-only, as a mirror or cache is: push to the registry behind it".into(),
         407 => "the proxy needs a password: add it to HTTPS_PROXY".into(),
         413 => "raise the limit for request bodies in the proxy in front of it (nginx: client_max_body_size)".into(),
-        _ if pushing && complaint == Some(Complaint::ImmutableTag) => {
+        _ if pushing && detail == Some(ErrorDetail::ImmutableTag) => {
             "the tag exists and cannot be changed: push another tag".into()
         }
-        _ if pushing && complaint == Some(Complaint::InvalidManifest) => {
+        _ if pushing && detail == Some(ErrorDetail::InvalidManifest) => {
             "it does not accept the manifest: check that it supports OCI images, and allows this tag".into()
         }
         429 if pushing => "its rate limit is reached: wait".into(),

@@ -103,8 +103,8 @@ impl RegistryError {
         let RegistryError::Status(status, text) = self else { return matches!(self, RegistryError::NoVariant(_)) };
         let text = text.to_ascii_lowercase();
         // A server error has the code UNKNOWN.
-        let is_stated = ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word));
-        *status == StatusCode::NOT_FOUND || (is_stated && status.is_client_error())
+        let mentions_not_found = ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word));
+        *status == StatusCode::NOT_FOUND || (mentions_not_found && status.is_client_error())
     }
 
     /// Whether the same request may succeed later.
@@ -120,7 +120,7 @@ impl RegistryError {
 /// An authenticated client for one repository of a registry.
 pub struct Repository {
     client: reqwest::Client,
-    reach: AddressPolicy,
+    address_policy: AddressPolicy,
     /// `https://registry.example/v2`
     base: Url,
     repository: String,
@@ -133,33 +133,34 @@ pub struct Repository {
 }
 
 impl Repository {
-    pub fn new(at: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, RegistryError> {
+    pub fn new(endpoint: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, RegistryError> {
         // Another provider may be installed already; any will do.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Docker Hub's actual registry host.
-        let host = if at.host == "docker.io" { "index.docker.io" } else { &at.host };
-        let base = Url::parse(&format!("{}://{host}/v2", if at.plain { "http" } else { "https" }));
+        let host = if endpoint.host == "docker.io" { "index.docker.io" } else { &endpoint.host };
+        let base = Url::parse(&format!("{}://{host}/v2", if endpoint.plain { "http" } else { "https" }));
         let base = base.map_err(|error| RegistryError::Malformed("name", error.to_string()))?;
-        let reach = AddressPolicy::of(&base);
+        let address_policy = AddressPolicy::of(&base);
+
         let builder = || {
             reqwest::Client::builder()
                 .redirect(reqwest::redirect::Policy::none())
-                .dns_resolver(reach.clone())
+                .dns_resolver(address_policy.clone())
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
         };
-        let client = if at.ca_certs.is_empty() {
+        let client = if endpoint.ca_certs.is_empty() {
             // The default fails on a machine without CA certificates, which a registry without TLS does not need.
             builder().build().or_else(|_| builder().tls_certs_only([]).build())?
         } else {
-            builder().tls_backend_preconfigured(client_config(&at.ca_certs)?).build()?
+            builder().tls_backend_preconfigured(client_config(&endpoint.ca_certs)?).build()?
         };
 
         Ok(Repository {
             client,
-            reach,
+            address_policy,
             base,
-            repository: at.repository.clone(),
+            repository: endpoint.repository.clone(),
             credentials,
             authorizations: Mutex::default(),
             actions: "pull",
@@ -213,9 +214,9 @@ impl Repository {
     }
 
     /// Requests a blob, from an offset if the registry supports ranges. The caller must limit how much it reads.
-    pub async fn blob(&self, digest: &str, from: u64) -> Result<Response, RegistryError> {
+    pub async fn blob(&self, digest: &str, offset: u64) -> Result<Response, RegistryError> {
         let get = || self.client.get(self.url(&format!("blobs/{digest}")));
-        self.call(|| if from == 0 { get() } else { get().header(RANGE, format!("bytes={from}-")) }).await
+        self.call(|| if offset == 0 { get() } else { get().header(RANGE, format!("bytes={offset}-")) }).await
     }
 
     /// Whether the repository has a blob.
@@ -224,7 +225,7 @@ impl Repository {
             Ok(_) => Ok(true),
             // A HEAD response has no body with the reason, so the upload is attempted to get the real error.
             Err(RegistryError::Status(..) | RegistryError::DeniedElsewhere(..)) => Ok(false),
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         }
     }
 
@@ -292,7 +293,7 @@ impl Repository {
 
         let mut request = build().build()?;
         for _ in 0..=REDIRECTS_MAX {
-            if let Some(reason) = self.reach.block_reason(request.url()) {
+            if let Some(reason) = self.address_policy.block_reason(request.url()) {
                 return Err(forbidden(request.url(), reason));
             }
             if let Some(authorization) = authorizations.get(&origin(request.url())) {
@@ -301,9 +302,9 @@ impl Repository {
 
             // A form carries a refresh token, which a redirect must not pass on.
             let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == FORM);
-            if (is_form || request.headers().contains_key(AUTHORIZATION))
-                && (self.base.scheme(), request.url().scheme()) == ("https", "http")
-            {
+            let has_secret = is_form || request.headers().contains_key(AUTHORIZATION);
+            let is_downgrade = self.base.scheme() == "https" && request.url().scheme() == "http";
+            if has_secret && is_downgrade {
                 return Err(forbidden(request.url(), "the password would be sent without TLS"));
             }
 
@@ -329,32 +330,32 @@ impl Repository {
                 return Ok(response);
             }
 
-            let from = origin(response.url());
-            let is_new = challengers.len() < CHALLENGES_MAX && !challengers.contains(&from);
+            let response_origin = origin(response.url());
+            let is_new = challengers.len() < CHALLENGES_MAX && !challengers.contains(&response_origin);
             if response.status() == StatusCode::UNAUTHORIZED && is_new && self.handle_challenge(&response).await? {
-                challengers.push(from);
+                challengers.push(response_origin);
                 continue;
             }
 
-            let Some(pause) = retry_pause(&response).filter(|_| retries < RETRIES_MAX) else {
+            let Some(delay) = retry_delay(&response).filter(|_| retries < RETRIES_MAX) else {
                 let url = response.url().clone();
-                return Err(self.attribute(status_error(response).await, &url));
+                return Err(self.attribute_denial(status_error(response).await, &url));
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             retries += 1;
             challengers.clear();
         }
     }
 
     /// Does not blame the password for the denial of a host that never got it.
-    fn attribute(&self, fault: RegistryError, url: &Url) -> RegistryError {
-        match fault {
+    fn attribute_denial(&self, error: RegistryError, url: &Url) -> RegistryError {
+        match error {
             RegistryError::Status(status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), text)
                 if !self.is_registry(url) =>
             {
                 RegistryError::DeniedElsewhere(origin(url), status, text)
             }
-            fault => fault,
+            error => error,
         }
     }
 
@@ -368,9 +369,11 @@ impl Repository {
 
         let authorization = match (bearer, credentials) {
             (Some(challenge), _) => {
-                self.token(&challenge, url, credentials).await.map_err(|fault| self.attribute(fault, url))?
+                self.token(&challenge, url, credentials).await.map_err(|error| self.attribute_denial(error, url))?
             }
-            (None, Some(credentials)) if response.headers().contains_key(WWW_AUTHENTICATE) => basic(credentials)?,
+            (None, Some(credentials)) if response.headers().contains_key(WWW_AUTHENTICATE) => {
+                basic_authorization(credentials)?
+            }
             (None, _) => return Ok(false),
         };
         self.authorizations.lock().await.insert(origin(url), authorization);
@@ -399,8 +402,10 @@ impl Repository {
             url.query_pairs_mut().extend_pairs(grant).append_pair("scope", &scopes.join(" "));
         } else {
             url.query_pairs_mut().extend_pairs(scopes.iter().map(|scope| ("scope", scope)));
-            authorizations.extend(credentials.map(basic).transpose()?.map(|header| (origin(&realm), header)));
+            authorizations
+                .extend(credentials.map(basic_authorization).transpose()?.map(|header| (origin(&realm), header)));
         }
+
         let build = || {
             let form = || url.query().unwrap_or_default().to_owned();
             let request = match refresh_token {
@@ -412,8 +417,8 @@ impl Repository {
 
         let mut response = self.send(&build, &authorizations).await?;
         for _ in 0..RETRIES_MAX {
-            let Some(pause) = retry_pause(&response) else { break };
-            tokio::time::sleep(pause).await;
+            let Some(delay) = retry_delay(&response) else { break };
+            tokio::time::sleep(delay).await;
             response = self.send(&build, &authorizations).await?;
         }
         if !response.status().is_success() {
@@ -426,7 +431,7 @@ impl Repository {
         let token =
             ["token", "access_token"].iter().filter_map(|name| body[*name].as_str()).find(|token| !token.is_empty());
         let token = token.ok_or_else(|| RegistryError::Malformed("token", "the response contains no token".into()))?;
-        secret(format!("Bearer {token}"))
+        sensitive_header(format!("Bearer {token}"))
     }
 }
 
@@ -444,14 +449,14 @@ async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify)
 }
 
 /// The pause before a rate-limited request is repeated; none if it should fail now.
-fn retry_pause(response: &Response) -> Option<Duration> {
+fn retry_delay(response: &Response) -> Option<Duration> {
     let seconds = retry_after_seconds(response.headers(), jiff::Timestamp::now());
     let seconds = match response.status() {
         StatusCode::TOO_MANY_REQUESTS => seconds.unwrap_or(1),
         StatusCode::SERVICE_UNAVAILABLE => seconds?,
         _ => return None,
     };
-    Some(Duration::from_secs(seconds)).filter(|pause| *pause <= RETRY_AFTER_MAX)
+    Some(Duration::from_secs(seconds)).filter(|delay| *delay <= RETRY_AFTER_MAX)
 }
 
 /// The header has seconds or a date (RFC 9110, section 10.2.3).
@@ -465,18 +470,18 @@ fn retry_after_seconds(headers: &HeaderMap, now: jiff::Timestamp) -> Option<u64>
 
 /// Resolves the `Location` header, which may be absolute or relative.
 fn location(response: &Response) -> Result<Url, RegistryError> {
-    let text_value = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    response.url().join(text_value).map_err(|error| RegistryError::Malformed("Location", error.to_string()))
+    let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    response.url().join(location).map_err(|error| RegistryError::Malformed("Location", error.to_string()))
 }
 
-fn basic(credentials: &Credentials) -> Result<HeaderValue, RegistryError> {
+fn basic_authorization(credentials: &Credentials) -> Result<HeaderValue, RegistryError> {
     use base64::Engine as _;
     let pair = format!("{}:{}", credentials.username, credentials.password);
-    secret(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair)))
+    sensitive_header(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair)))
 }
 
 /// A header value marked as sensitive, so that it is never logged.
-fn secret(text: String) -> Result<HeaderValue, RegistryError> {
+fn sensitive_header(text: String) -> Result<HeaderValue, RegistryError> {
     let value = HeaderValue::from_str(&text);
     let mut value = value
         .map_err(|_| RegistryError::Malformed("token", "it contains characters that are invalid in a header".into()))?;
@@ -490,11 +495,11 @@ async fn read(mut response: Response, limit: usize, subject: &'static str) -> Re
     }
 
     let mut body = Vec::new();
-    while let Some(piece) = response.chunk().await? {
-        if body.len() + piece.len() > limit {
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > limit {
             return Err(RegistryError::TooLong(limit, subject));
         }
-        body.extend_from_slice(&piece);
+        body.extend_from_slice(&chunk);
     }
     Ok(body)
 }
@@ -504,9 +509,9 @@ async fn status_error(mut response: Response) -> RegistryError {
     let mut text = Vec::new();
     let deadline = tokio::time::Instant::now() + BODY_TIMEOUT;
     while text.len() < ERROR_BYTES_MAX
-        && let Ok(Ok(Some(piece))) = tokio::time::timeout_at(deadline, response.chunk()).await
+        && let Ok(Ok(Some(chunk))) = tokio::time::timeout_at(deadline, response.chunk()).await
     {
-        text.extend_from_slice(&piece[..piece.len().min(ERROR_BYTES_MAX - text.len())]);
+        text.extend_from_slice(&chunk[..chunk.len().min(ERROR_BYTES_MAX - text.len())]);
     }
 
     // The specified error format has a code and a human-readable message.

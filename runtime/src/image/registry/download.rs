@@ -30,21 +30,21 @@ pub async fn download(
     (blob, size): (&Digest, u64),
     on_bytes: &(dyn Fn(u64) + Sync),
 ) -> Result<(), RegistryError> {
-    let mut body = Body { repository, blob, size, have: 0, connection: None, stalled_attempts: 0 };
+    let mut body = Body { repository, blob, size, received: 0, connection: None, stalled_attempts: 0 };
     let mut upload = store.upload()?;
-    while body.have < size {
-        let mut piece = Vec::new();
-        while body.have < size && piece.len() < CHUNK_BYTES {
-            on_bytes(body.read(&mut piece).await?);
+    while body.received < size {
+        let mut chunk = Vec::new();
+        while body.received < size && chunk.len() < CHUNK_BYTES {
+            on_bytes(body.read(&mut chunk).await?);
         }
-        upload = blocking(move || write(upload, &piece)).await?;
+        upload = blocking(move || write(upload, &chunk)).await?;
     }
     Ok(upload.commit_as("the blob from the registry", blob)?)
 }
 
-fn write(mut upload: Upload, piece: &[u8]) -> crate::error::Result<Upload> {
-    upload.store().ensure_space(piece.len() as u64)?;
-    upload.write(piece).map(|()| upload)
+fn write(mut upload: Upload, chunk: &[u8]) -> crate::error::Result<Upload> {
+    upload.store().ensure_space(chunk.len() as u64)?;
+    upload.write(chunk).map(|()| upload)
 }
 
 /// A blob's byte stream across reconnects.
@@ -52,7 +52,7 @@ struct Body<'a> {
     repository: &'a Repository,
     blob: &'a Digest,
     size: u64,
-    have: u64,
+    received: u64,
     connection: Option<Connection>,
     /// Consecutive connections without progress.
     stalled_attempts: usize,
@@ -63,68 +63,74 @@ struct Connection {
     /// Bytes already received when it was opened.
     start_offset: u64,
     /// Blob offset of its next byte.
-    at: u64,
-    /// The offset that it must reach, and the deadline for that.
-    due: (u64, Instant),
+    position: u64,
+    checkpoint: Checkpoint,
+}
+
+/// The offset that a connection must reach, and the deadline for that.
+struct Checkpoint {
+    offset: u64,
+    deadline: Instant,
 }
 
 impl Body<'_> {
     /// Appends the next bytes, possibly none, and returns their count.
-    async fn read(&mut self, to: &mut Vec<u8>) -> Result<u64, RegistryError> {
-        let before = self.have;
-        if let Err(fault) = self.receive(to).await {
-            let gained = self.connection.take().map_or(0, |connection| self.have - connection.start_offset);
-            self.stalled_attempts = if gained < MIN_PROGRESS_BYTES { self.stalled_attempts + 1 } else { 0 };
+    async fn read(&mut self, buffer: &mut Vec<u8>) -> Result<u64, RegistryError> {
+        let before = self.received;
+        if let Err(fault) = self.receive(buffer).await {
+            let progress_bytes = self.connection.take().map_or(0, |connection| self.received - connection.start_offset);
+            self.stalled_attempts = if progress_bytes < MIN_PROGRESS_BYTES { self.stalled_attempts + 1 } else { 0 };
             let Some(pause) = pause(&fault, self.stalled_attempts) else { return Err(fault) };
-            tracing::debug!(blob = %self.blob, self.have, "download interrupted, resuming: {fault}");
+            tracing::debug!(blob = %self.blob, self.have = self.received, "download interrupted, resuming: {fault}");
             tokio::time::sleep(pause).await;
         }
-        Ok(self.have - before)
+        Ok(self.received - before)
     }
 
-    async fn receive(&mut self, to: &mut Vec<u8>) -> Result<(), RegistryError> {
+    async fn receive(&mut self, buffer: &mut Vec<u8>) -> Result<(), RegistryError> {
         let Some(connection) = &mut self.connection else { return self.connect().await };
-        let Ok(Ok(Some(piece))) = timeout_at(connection.due.1, connection.response.chunk()).await else {
-            return Err(RegistryError::Interrupted(self.have, self.size));
+        let Ok(Ok(Some(chunk))) = timeout_at(connection.checkpoint.deadline, connection.response.chunk()).await else {
+            return Err(RegistryError::Interrupted(self.received, self.size));
         };
 
-        let known = (self.have - connection.at).min(piece.len() as u64);
-        connection.at += piece.len() as u64;
-        if connection.at > self.size {
+        let duplicate_bytes = (self.received - connection.position).min(chunk.len() as u64);
+        connection.position += chunk.len() as u64;
+        if connection.position > self.size {
             return Err(RegistryError::Length(format!("more than {}", self.size), self.size));
         }
-        if connection.at >= connection.due.0 {
-            connection.due = due(connection.at);
+        if connection.position >= connection.checkpoint.offset {
+            connection.checkpoint = next_checkpoint(connection.position);
         }
 
-        to.extend_from_slice(&piece[known as usize..]);
-        self.have = self.have.max(connection.at);
+        buffer.extend_from_slice(&chunk[duplicate_bytes as usize..]);
+        self.received = self.received.max(connection.position);
         Ok(())
     }
 
     async fn connect(&mut self) -> Result<(), RegistryError> {
-        let response = self.repository.blob(self.blob.as_str(), self.have).await?;
+        let response = self.repository.blob(self.blob.as_str(), self.received).await?;
         let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let range = (response.status() == StatusCode::PARTIAL_CONTENT).then_some(range);
-        let at = start(range, response.content_length(), self.have, self.size)?;
-        self.connection = Some(Connection { response, start_offset: self.have, at, due: due(at) });
+        let position = start(range, response.content_length(), self.received, self.size)?;
+        self.connection =
+            Some(Connection { response, start_offset: self.received, position, checkpoint: next_checkpoint(position) });
         Ok(())
     }
 }
 
-fn due(at: u64) -> (u64, Instant) {
-    (at + MIN_PROGRESS_BYTES, Instant::now() + PROGRESS_WINDOW)
+fn next_checkpoint(position: u64) -> Checkpoint {
+    Checkpoint { offset: position + MIN_PROGRESS_BYTES, deadline: Instant::now() + PROGRESS_WINDOW }
 }
 
 /// The blob offset at which a response starts. A registry without range support sends the entire blob.
-fn start(range: Option<&str>, length: Option<u64>, have: u64, size: u64) -> Result<u64, RegistryError> {
+fn start(range: Option<&str>, length: Option<u64>, received: u64, size: u64) -> Result<u64, RegistryError> {
     let Some(range) = range else {
-        let wrong = length.filter(|length| *length != size);
-        return wrong.map_or(Ok(0), |length| Err(RegistryError::Length(length.to_string(), size)));
+        let mismatch = length.filter(|length| *length != size);
+        return mismatch.map_or(Ok(0), |length| Err(RegistryError::Length(length.to_string(), size)));
     };
     let first = range.strip_prefix("bytes ").and_then(|range| range.split('-').next()?.parse().ok());
-    let wrong = || RegistryError::Malformed("part of a blob", format!("it does not continue from byte {have}"));
-    first.filter(|first| *first <= have).ok_or_else(wrong)
+    let mismatch = || RegistryError::Malformed("part of a blob", format!("it does not continue from byte {received}"));
+    first.filter(|first| *first <= received).ok_or_else(mismatch)
 }
 
 /// The backoff before reconnecting; `None` if the error is permanent or retries are exhausted.

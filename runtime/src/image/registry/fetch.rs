@@ -51,7 +51,7 @@ impl Fetch<'_> {
     /// Downloads what is missing and returns the manifest's digest, or for an unpacked image that of the name's index.
     pub async fn from(&self, repository: &Repository) -> Result<Digest, RegistryError> {
         repository.authenticate().await?;
-        let (root, text, manifest) = self.chosen(repository).await?;
+        let (root, text, manifest) = self.resolve_manifest(repository).await?;
         let config = configuration(&manifest).map_err(RegistryError::UnsupportedManifest)?;
         let id = Digest::parse(&config.digest)?;
 
@@ -89,7 +89,7 @@ impl Fetch<'_> {
     }
 
     /// Resolves the name to a manifest, choosing this machine's platform from an index. The digest is the name's own.
-    async fn chosen(&self, repository: &Repository) -> Result<(Digest, Vec<u8>, Manifest), RegistryError> {
+    async fn resolve_manifest(&self, repository: &Repository) -> Result<(Digest, Vec<u8>, Manifest), RegistryError> {
         let architecture = self.store.architecture();
         let mut digest = self.name.digest.clone();
         let is_cached = self.store.resolve(&self.name.to_string()).is_some();
@@ -132,10 +132,10 @@ impl Fetch<'_> {
     }
 
     async fn layers(&self, repository: &Repository, layers: Layers) -> Result<(), RegistryError> {
-        let absent = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
-        let absent: &BTreeMap<Digest, u64> = &absent.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
+        let missing = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
+        let missing: &BTreeMap<Digest, u64> = &missing.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
         let meter = &ProgressMeter::new(self.report);
-        let bytes_total = meter.begin(absent.values().copied());
+        let bytes_total = meter.begin(missing.values().copied());
         self.store.ensure_space(bytes_total)?;
 
         let fetches = &Semaphore::new(FETCHES_MAX);
@@ -148,12 +148,12 @@ impl Fetch<'_> {
         for (blob, (size, record)) in layers {
             work.push(async move {
                 // An existing blob may have been pulled with credentials.
-                let is_open = absent.contains_key(&blob) && !repository.has_password();
-                let audience = if is_open { LayerVisibility::Nodes } else { LayerVisibility::ThisNode };
-                if absent.contains_key(&blob) {
+                let is_public = missing.contains_key(&blob) && !repository.has_password();
+                let visibility = if is_public { LayerVisibility::Nodes } else { LayerVisibility::ThisNode };
+                if missing.contains_key(&blob) {
                     let _slot = fetches.acquire().await;
                     if let Some(record) = &record
-                        && let Some(unpacked) = self.store.fetch_layer_from_peer(record, size, audience, meter).await
+                        && let Some(unpacked) = self.store.fetch_layer_from_peer(record, size, visibility, meter).await
                     {
                         return Ok(Some(unpacked));
                     }
@@ -165,18 +165,18 @@ impl Fetch<'_> {
                 let Some(record) = record else { return Ok(None) };
                 let _slot = unpacks.acquire().await;
                 let store = self.store.clone();
-                Ok::<_, RegistryError>(blocking(move || store.stage_layer(&record, audience)).await?)
+                Ok::<_, RegistryError>(blocking(move || store.stage_layer(&record, visibility)).await?)
             });
         }
 
-        let mut ready = StagedLayers::default();
+        let mut staged = StagedLayers::default();
         while let Some(unpacked) = work.try_next().await? {
-            ready.0.extend(unpacked);
+            staged.0.extend(unpacked);
         }
 
         let store = self.store.clone();
-        let ready = std::mem::take(&mut ready.0);
-        Ok(blocking(move || store.commit_staged(&ready)).await?)
+        let staged = std::mem::take(&mut staged.0);
+        Ok(blocking(move || store.commit_staged(&staged)).await?)
     }
 }
 

@@ -73,21 +73,22 @@ impl RegistryHosts {
     /// This machine's credentials for a mirror.
     pub fn password_of(&self, mirror: &Endpoint) -> Result<Option<Credentials>> {
         let Some((path, text)) = self.files(&mirror.host, "password")?.into_iter().next() else { return Ok(None) };
-        let wrong = || Error::Format { what: path.display().to_string(), reason: "it must hold USER:PASSWORD".into() };
-        let (username, password) = text.trim_end_matches(['\r', '\n']).split_once(':').ok_or_else(wrong)?;
+        let malformed =
+            || Error::Format { what: path.display().to_string(), reason: "it must hold USER:PASSWORD".into() };
+        let (username, password) = text.trim_end_matches(['\r', '\n']).split_once(':').ok_or_else(malformed)?;
         Ok(Some(Credentials { username: username.into(), password: password.into() }))
     }
 
     /// Trusts the CA certificates in a PEM file for one registry.
     pub fn trust(&mut self, host: &str, path: &Path) -> Result<()> {
-        let found = certificates(path, &read(path).context(on("read", path))?)?;
-        self.ca_certs.extend(found.into_iter().map(|authority| (host.to_owned(), authority)));
+        let parsed = certificates(path, &read(path).context(on("read", path))?)?;
+        self.ca_certs.extend(parsed.into_iter().map(|authority| (host.to_owned(), authority)));
         Ok(())
     }
 
     fn ca_certs_of(&self, host: &str) -> Result<Vec<CertificateDer<'static>>> {
-        let named = self.ca_certs.iter().filter(|(cert_host, _)| cert_host == host);
-        let mut authorities: Vec<_> = named.map(|(_, authority)| authority.clone()).collect();
+        let configured = self.ca_certs.iter().filter(|(cert_host, _)| cert_host == host);
+        let mut authorities: Vec<_> = configured.map(|(_, authority)| authority.clone()).collect();
         for (path, text) in self.files(host, "ca.crt")? {
             authorities.extend(certificates(&path, &text)?);
         }
@@ -96,17 +97,17 @@ impl RegistryHosts {
 
     /// The paths and contents of a registry's files of this name.
     fn files(&self, host: &str, name: &str) -> Result<Vec<(PathBuf, String)>> {
-        let mut found = Vec::new();
+        let mut files = Vec::new();
         let dirs = self.dir.as_deref().into_iter().chain([Path::new(REGISTRIES_DIR)]);
         // The registry name comes from a pod spec and may be `..`.
         for path in dirs.filter(|_| !host.starts_with('.')).map(|dir| dir.join(host).join(name)) {
             match read(&path) {
-                Ok(text) => found.push((path, text)),
+                Ok(text) => files.push((path, text)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error).context(on("read", &path)),
             }
         }
-        Ok(found)
+        Ok(files)
     }
 }
 
@@ -117,8 +118,8 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| Error::Format {
+    let parsed: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or_else(|| Error::Format {
         what: path.display().to_string(),
         reason: "it must hold certificates in PEM form (-----BEGIN CERTIFICATE-----)".into(),
     })
@@ -137,8 +138,8 @@ fn is_local(registry: &str) -> bool {
 fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, String> {
     let mirror = |line: &str| {
         let url = if line.contains("://") { Url::parse(line) } else { Url::parse(&format!("https://{line}")) }.ok()?;
-        let is_bare = matches!(url.scheme(), "http" | "https") && !line.contains(['@', '?', ' ']);
-        is_bare.then(|| Endpoint {
+        let is_valid = matches!(url.scheme(), "http" | "https") && !line.contains(['@', '?', ' ']);
+        is_valid.then(|| Endpoint {
             host: url.authority().to_owned(),
             repository: format!("{}/{repository}", url.path().trim_end_matches('/'))[1..].to_owned(),
             plain: url.scheme() == "http",
@@ -148,9 +149,10 @@ fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, S
 
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     // Omits the line itself, which may contain a password, because this error appears in pod events.
-    let wrong = |number: usize| format!("line {number} must be https://HOST[:PORT][/PREFIX], or the same with http");
+    let invalid_line =
+        |number: usize| format!("line {number} must be https://HOST[:PORT][/PREFIX], or the same with http");
     let lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
-    lines.map(|(number, line)| mirror(line).ok_or_else(|| wrong(number))).collect()
+    lines.map(|(number, line)| mirror(line).ok_or_else(|| invalid_line(number))).collect()
 }
 
 #[cfg(test)]

@@ -128,17 +128,17 @@ impl ImageStore {
 /// Pulls from one endpoint. A full disk is the outer error, because trying another endpoint cannot help.
 async fn pull_from(
     fetch: &Fetch<'_>,
-    at: &Endpoint,
+    endpoint: &Endpoint,
     credentials: Option<&Credentials>,
 ) -> Result<std::result::Result<Digest, Failure>> {
-    let fetched = async { fetch.from(&Repository::new(at, credentials.cloned())?).await };
-    let attempt = Attempt { registry: &at.host, with_password: credentials.is_some(), pushing: false };
+    let fetched = async { fetch.from(&Repository::new(endpoint, credentials.cloned())?).await };
+    let attempt = Attempt { registry: &endpoint.host, with_password: credentials.is_some(), pushing: false };
     Ok(match fetched.await {
         Ok(manifest) => Ok(manifest),
         Err(RegistryError::Store(error)) if error.is_disk_full() => {
             return Err(explain_disk_full(error, fetch.store.dir()));
         }
         Err(RegistryError::Store(error)) => Err(Failure { reason: error.to_string(), not_found: false }),
-        Err(fault) => Err(Failure { reason: explain(attempt, &fault), not_found: fault.is_not_found() }),
+        Err(error) => Err(Failure { reason: explain(attempt, &error), not_found: error.is_not_found() }),
     })
 }

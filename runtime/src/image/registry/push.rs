@@ -22,25 +22,25 @@ impl ImageStore {
         let _writing = self.writing();
         let origin = self.hosts().origin(to)?;
         let attempt = Attempt { registry: &to.registry, with_password: credentials.is_some(), pushing: true };
-        let fault = |fault: RegistryError| Error::Push { image: to.to_string(), reason: explain(attempt, &fault) };
-        let repository = Repository::new(&origin, credentials.cloned()).map_err(fault)?.for_pushing();
-        repository.authenticate().await.map_err(fault)?;
+        let push_error = |error: RegistryError| Error::Push { image: to.to_string(), reason: explain(attempt, &error) };
+        let repository = Repository::new(&origin, credentials.cloned()).map_err(push_error)?.for_pushing();
+        repository.authenticate().await.map_err(push_error)?;
 
         // An index is pushed after the manifests that it lists.
-        let mut order = vec![root.clone()];
-        let mut at = 0;
-        while let Some(manifest) = order.get(at).cloned() {
+        let mut manifests = vec![root.clone()];
+        let mut index = 0;
+        while let Some(manifest) = manifests.get(index).cloned() {
             let children = self.content(&manifest)?.manifests;
-            let unseen: Vec<_> = children.into_iter().filter(|child| !order.contains(child)).collect();
-            order.extend(unseen);
-            at += 1;
+            let unseen: Vec<_> = children.into_iter().filter(|child| !manifests.contains(child)).collect();
+            manifests.extend(unseen);
+            index += 1;
         }
 
-        for manifest in order.iter().rev() {
+        for manifest in manifests.iter().rev() {
             let content = self.content(manifest)?;
             for blob in &content.blobs {
                 let content = Blob::new(self.open_blob(blob)?, self.blob_bytes(blob).unwrap_or(0), on_bytes.clone());
-                push_blob(&repository, blob, &content).await.map_err(fault)?;
+                push_blob(&repository, blob, &content).await.map_err(push_error)?;
             }
 
             let reference = match &to.tag {
@@ -48,7 +48,7 @@ impl ImageStore {
                 _ => manifest.to_string(),
             };
             let text = self.document_text(manifest)?;
-            retrying(|| repository.push_manifest(&reference, &content.media_type, &text)).await.map_err(fault)?;
+            retrying(|| repository.push_manifest(&reference, &content.media_type, &text)).await.map_err(push_error)?;
         }
         Ok(())
     }

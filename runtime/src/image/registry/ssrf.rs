@@ -69,27 +69,28 @@ impl AddressPolicy {
     }
 
     /// Filters a name's addresses to those that may be dialled.
-    fn filter_addresses(&self, name: &str, mut found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedName> {
+    fn filter_addresses(&self, name: &str, mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedName> {
         if name == self.host {
-            self.local.get_or_init(|| found.iter().all(|at| at.ip().is_loopback()));
+            self.local.get_or_init(|| addresses.iter().all(|address| address.ip().is_loopback()));
         }
 
         let requested = self.requested.lock();
         let ports: Vec<_> = requested.iter().filter(|(host, _)| host == name).map(|(_, port)| *port).collect();
-        let blocked = |at: &SocketAddr| self.check(at.ip(), &ports).err();
-        let reason = found.iter().find_map(blocked).unwrap_or("it has no address");
-        found.retain(|at| blocked(at).is_none());
-        if found.is_empty() { Err(BlockedName { name: name.into(), reason }) } else { Ok(found) }
+        let blocked = |address: &SocketAddr| self.check(address.ip(), &ports).err();
+        let reason = addresses.iter().find_map(blocked).unwrap_or("it has no address");
+        addresses.retain(|address| blocked(address).is_none());
+        if addresses.is_empty() { Err(BlockedName { name: name.into(), reason }) } else { Ok(addresses) }
     }
 }
 
 impl Resolve for AddressPolicy {
     fn resolve(&self, name: Name) -> Resolving {
-        let reach = self.clone();
+        let policy = self.clone();
         Box::pin(async move {
-            let found: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-            let found = if is_proxy(name.as_str()) { found } else { reach.filter_addresses(name.as_str(), found)? };
-            Ok(Box::new(found.into_iter()) as Addrs)
+            let addresses: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            let addresses =
+                if is_proxy(name.as_str()) { addresses } else { policy.filter_addresses(name.as_str(), addresses)? };
+            Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }
 }

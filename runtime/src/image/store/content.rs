@@ -207,11 +207,11 @@ impl ImageStore {
         let mut state = self.state();
         state.file.refresh(&self.inner.dir)?;
         let before = state.file.index.clone();
-        let done = work(&mut state)?;
+        let result = work(&mut state)?;
         if state.file.index != before {
             state.file.save(&self.inner.dir)?;
         }
-        Ok(done)
+        Ok(result)
     }
 
     pub(in crate::image) fn hosts(&self) -> MutexGuard<'_, RegistryHosts> {
@@ -247,7 +247,7 @@ impl ImageStore {
     /// Every image, by name.
     pub fn list(&self) -> Vec<ImageRecord> {
         let mut images = self.refreshed_state().file.index.images.clone();
-        images.sort_by(|a, b| a.names.cmp(&b.names).then_with(|| a.id.cmp(&b.id)));
+        images.sort_by(|left, right| left.names.cmp(&right.names).then_with(|| left.id.cmp(&right.id)));
         images
     }
 
@@ -264,12 +264,12 @@ impl ImageStore {
             let mut images = images.iter().filter(|image| image.foreign.as_deref() == self.foreign());
             match &name.digest {
                 Some(digest) => {
-                    let full = format!("{}@{digest}", name.family());
-                    images.find(|image| image.repo_digests.contains(&full))
+                    let full_name = format!("{}@{digest}", name.family());
+                    images.find(|image| image.repo_digests.contains(&full_name))
                 }
                 None => {
-                    let full = name.to_string();
-                    images.find(|image| image.names.contains(&full))
+                    let full_name = name.to_string();
+                    images.find(|image| image.names.contains(&full_name))
                 }
             }
         };
@@ -397,26 +397,26 @@ impl ImageStore {
         let record = ImageRecord { pulled, ..self.read_image(manifest)? };
         let layers = record.layers.clone();
         self.unpack_layers(&layers)?;
-        self.enter(record, manifest, names).inspect(|_| self.remove_layer_blobs(&layers))
+        self.insert_record(record, manifest, names).inspect(|_| self.remove_layer_blobs(&layers))
     }
 
     /// Builds an image record from a manifest and its configuration. Fails if this machine cannot run it.
     pub(in crate::image) fn read_image(&self, manifest: &Digest) -> Result<ImageRecord> {
         let (manifest_digest, manifest) = self.image_manifest(manifest, 0)?;
-        let format =
+        let malformed =
             |reason: &str| Error::Format { what: format!("the manifest {manifest_digest}"), reason: reason.into() };
-        let config = manifest.config.as_ref().ok_or_else(|| format("it names no configuration"))?;
+        let config = manifest.config.as_ref().ok_or_else(|| malformed("it names no configuration"))?;
         let id = Digest::parse(&config.digest)?;
         let blob: ConfigBlob = self.document(&id)?;
 
         if !blob.architecture.is_empty() && (blob.architecture != self.architecture || blob.os != "linux") {
-            return Err(format(&format!(
+            return Err(malformed(&format!(
                 "it is for {}/{}, and one for linux/{} is needed",
                 blob.os, blob.architecture, self.architecture
             )));
         }
         if blob.rootfs.diff_ids.len() != manifest.layers.len() {
-            return Err(format("its configuration lists a different number of layers"));
+            return Err(malformed("its configuration lists a different number of layers"));
         }
 
         let pairs = blob.rootfs.diff_ids.iter().zip(&manifest.layers);
@@ -426,7 +426,7 @@ impl ImageStore {
             })
             .collect::<Result<_>>()?;
         if layers.is_empty() || layers.len() > 127 {
-            return Err(format("an image has 1 to 127 layers"));
+            return Err(malformed("an image has 1 to 127 layers"));
         }
 
         let size_bytes = manifest.layers.iter().fold(config.size, |sum, layer| sum.saturating_add(layer.size));
@@ -457,7 +457,7 @@ impl ImageStore {
         self.image_manifest(&Digest::parse(&chosen.digest)?, depth + 1)
     }
 
-    fn enter(&self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> Result<ImageRecord> {
+    fn insert_record(&self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> Result<ImageRecord> {
         self.change(|state| Ok(state.file.index.insert(record, root, names)))
     }
 
@@ -465,7 +465,7 @@ impl ImageStore {
     pub fn tag(&self, image: &str, name: &str) -> Result<ImageRecord> {
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
         let manifest = record.manifest.clone();
-        self.enter(record, &manifest, &[ImageName::parse(name)?])
+        self.insert_record(record, &manifest, &[ImageName::parse(name)?])
     }
 
     /// Removes a name (or, by id, all names). The next garbage collection deletes the content if no container uses it.
@@ -475,7 +475,7 @@ impl ImageStore {
         self.change(|state| {
             for entry in state.file.index.images.iter_mut().filter(|entry| entry.id == record.id) {
                 if entry.names.contains(&name) {
-                    entry.names.retain(|have| *have != name);
+                    entry.names.retain(|existing| *existing != name);
                 } else {
                     entry.names.clear();
                 }
@@ -493,8 +493,8 @@ impl ImageStore {
     }
 
     /// Like [`ImageStore::collect`], but retains the given layers and their blobs.
-    pub fn collect_except(&self, spared: &[LayerRecord]) -> Result<GcStats> {
-        self.collect_also(spared, None)
+    pub fn collect_except(&self, retained: &[LayerRecord]) -> Result<GcStats> {
+        self.collect_garbage(retained, None)
     }
 
     /// Images that no container uses, least recently used first.
@@ -503,23 +503,23 @@ impl ImageStore {
         let is_used = |image: &&ImageRecord| state.pins.contains_key(&image.id);
         let mut unused: Vec<_> = state.file.index.images.iter().filter(|image| !is_used(image)).cloned().collect();
         // The time it was last unpinned, or else added.
-        let time = |id: &Digest| fs::metadata(self.blob_path(id)).and_then(|metadata| metadata.modified()).ok();
-        unused.sort_by_cached_key(|image| (time(&image.id), image.id.clone()));
+        let last_used = |id: &Digest| fs::metadata(self.blob_path(id)).and_then(|metadata| metadata.modified()).ok();
+        unused.sort_by_cached_key(|image| (last_used(&image.id), image.id.clone()));
         unused
     }
 
     /// Removes an image with all its names, unless a container uses it, and collects garbage.
     pub fn discard(&self, image: &Digest) -> Result<GcStats> {
-        self.collect_also(&[], Some(image))
+        self.collect_garbage(&[], Some(image))
     }
 
-    fn collect_also(&self, spared: &[LayerRecord], discarded: Option<&Digest>) -> Result<GcStats> {
+    fn collect_garbage(&self, retained: &[LayerRecord], discarded: Option<&Digest>) -> Result<GcStats> {
         let dir = &self.inner.dir;
         let busy = GcStats { busy: true, ..GcStats::default() };
         let Some(_exclusive) = self.inner.process_dir.try_exclusive().context(on("lock", dir))? else {
             return Ok(busy);
         };
-        let turn = lock_dir(dir).context(on("lock", dir))?;
+        let lock = lock_dir(dir).context(on("lock", dir))?;
         let mut state = self.state();
         if state.writers > 0 {
             return Ok(busy);
@@ -537,13 +537,13 @@ impl ImageStore {
             file.save(dir)?;
         }
 
-        let (blobs, layers) = find_referenced(&file.index, spared);
-        let gone = self.move_aside(&mut state, blobs, layers)?;
+        let (blobs, layers) = find_referenced(&file.index, retained);
+        let garbage = self.move_aside(&mut state, blobs, layers)?;
 
         // Deletion can be slow, and container starts wait for these locks.
-        drop((state, turn));
+        drop((state, lock));
         let mut freed = GcStats { images, ..GcStats::default() };
-        gone.iter().try_for_each(|path| delete(path, &mut freed))?;
+        garbage.iter().try_for_each(|path| delete(path, &mut freed))?;
         Ok(freed)
     }
 
@@ -573,7 +573,7 @@ impl ImageStore {
     /// Removes unreferenced entries of a directory without blocking other work. Each is moved aside while no writer is
     /// active, and then deleted, which can be slow.
     fn clear(&self, dir: &Path, is_kept: impl Fn(&str) -> bool, freed: &mut GcStats) -> Result<()> {
-        let gone = self.temporary();
+        let temp_path = self.temporary();
         for entry in fs::read_dir(dir).context(on("list", dir))?.flatten() {
             let state = self.state();
             if state.writers > 0 {
@@ -583,29 +583,29 @@ impl ImageStore {
             if is_kept(&entry.file_name().to_string_lossy()) {
                 continue;
             }
-            fs::rename(entry.path(), &gone).context(on("remove", &entry.path()))?;
+            fs::rename(entry.path(), &temp_path).context(on("remove", &entry.path()))?;
             drop(state);
-            delete(&gone, freed)?;
+            delete(&temp_path, freed)?;
         }
         Ok(())
     }
 
     /// Moves everything except these blobs and layers aside, and returns the new paths.
     fn move_aside(&self, state: &mut State, blobs: BTreeSet<String>, layers: BTreeSet<String>) -> Result<Vec<PathBuf>> {
-        let mut gone = Vec::new();
+        let mut moved = Vec::new();
         let blobs_dir = self.inner.dir.join("blobs/sha256");
-        for (dir, keep) in [(blobs_dir, &blobs), (self.outlines_dir(), &layers), (self.layers_dir(), &layers)] {
+        for (dir, referenced) in [(blobs_dir, &blobs), (self.outlines_dir(), &layers), (self.layers_dir(), &layers)] {
             for entry in fs::read_dir(&dir).context(on("list", &dir))?.flatten() {
-                if keep.contains(&*entry.file_name().to_string_lossy()) {
+                if referenced.contains(&*entry.file_name().to_string_lossy()) {
                     continue;
                 }
                 state.temporary += 1;
-                let to = self.inner.process_dir.path().join(state.temporary.to_string());
-                fs::rename(entry.path(), &to).context(on("remove", &entry.path()))?;
-                gone.push(to);
+                let destination = self.inner.process_dir.path().join(state.temporary.to_string());
+                fs::rename(entry.path(), &destination).context(on("remove", &entry.path()))?;
+                moved.push(destination);
             }
         }
-        Ok(gone)
+        Ok(moved)
     }
 }
 
@@ -623,9 +623,9 @@ fn delete(path: &Path, freed: &mut GcStats) -> Result<()> {
 }
 
 /// The names of the blobs and unpacked layers that images and the caller refer to.
-fn find_referenced(index: &Index, spared: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
-    let mut blobs: BTreeSet<String> = spared.iter().map(|layer| layer.blob.hex().to_owned()).collect();
-    let mut layers: BTreeSet<String> = spared.iter().map(LayerRecord::dir_name).collect();
+fn find_referenced(index: &Index, retained: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
+    let mut blobs: BTreeSet<String> = retained.iter().map(|layer| layer.blob.hex().to_owned()).collect();
+    let mut layers: BTreeSet<String> = retained.iter().map(LayerRecord::dir_name).collect();
     for image in &index.images {
         blobs.extend([image.id.hex().to_owned(), image.manifest.hex().to_owned()]);
         blobs.extend(image.layers.iter().map(|layer| layer.blob.hex().to_owned()));

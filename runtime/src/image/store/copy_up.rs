@@ -23,15 +23,15 @@ impl ImageStore {
     /// # Errors
     /// Fails if the image is missing or cannot be mounted, or the volume cannot be written.
     pub fn copy_up(&self, image: &str, path: &str, volume: &Path) -> Result<()> {
-        let about = || format!("fill the volume {} from {path} in the image", volume.display());
-        let target = File::open(volume).context(about)?;
+        let action = || format!("fill the volume {} from {path} in the image", volume.display());
+        let target = File::open(volume).context(action)?;
         // Some network file systems have no locks.
         let _ = target.lock();
 
         let is_data = |entry: io::Result<fs::DirEntry>| {
             !entry.is_ok_and(|entry| entry.file_name() == STAGING || entry.file_name() == "lost+found")
         };
-        if volume.is_file() || fs::read_dir(inside(&target)).context(about)?.any(is_data) {
+        if volume.is_file() || fs::read_dir(inside(&target)).context(action)?.any(is_data) {
             return Ok(());
         }
 
@@ -43,7 +43,7 @@ impl ImageStore {
                 Err(error) => Err(error),
             }
         });
-        filled?.context(about)
+        filled?.context(action)
     }
 }
 

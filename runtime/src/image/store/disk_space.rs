@@ -41,8 +41,8 @@ impl ImageStore {
         if bytes == 0 || self.has_space(bytes) {
             return Ok(());
         }
-        let left = self.reserved_bytes().load(Ordering::Relaxed);
-        let action = format!("store {bytes} more bytes while reserving {} MiB of free disk space", left >> 20);
+        let reserved = self.reserved_bytes().load(Ordering::Relaxed);
+        let action = format!("store {bytes} more bytes while reserving {} MiB of free disk space", reserved >> 20);
         Err(Error::Io { what: action, source: ErrorKind::StorageFull.into() })
     }
 }

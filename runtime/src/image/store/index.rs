@@ -68,8 +68,9 @@ impl ImageRecord {
             return format!("{prefix}{digest}");
         }
 
-        let is_of_tag = |full: &str| self.tag_digests.values().any(|digest| full.ends_with(digest.as_str()));
-        let closest = self.repo_digests.iter().min_by_key(|full| (!full.starts_with(&prefix), !is_of_tag(full)));
+        let is_of_tag = |reference: &str| self.tag_digests.values().any(|digest| reference.ends_with(digest.as_str()));
+        let closest =
+            self.repo_digests.iter().min_by_key(|reference| (!reference.starts_with(&prefix), !is_of_tag(reference)));
         closest.cloned().unwrap_or_else(|| self.id.to_string())
     }
 
@@ -77,7 +78,7 @@ impl ImageRecord {
     /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
     pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
         let family = name.family();
-        if self.families().any(|known| known == family) {
+        if self.families().any(|other| other == family) {
             self.is_open_in(&family, credentials)
         } else {
             // It was found by its id.
@@ -128,7 +129,7 @@ impl Index {
     /// Adds an image, or adds names to an existing one. `root` is the manifest or index that the names refer to.
     pub fn insert(&mut self, record: ImageRecord, root: &Digest, names: &[ImageName]) -> ImageRecord {
         let images = &mut self.images;
-        let full: BTreeMap<String, Digest> = names
+        let tag_digests: BTreeMap<String, Digest> = names
             .iter()
             .filter(|name| name.tag.is_some())
             .map(|name| {
@@ -139,7 +140,7 @@ impl Index {
             .collect();
         for image in images.iter_mut().filter(|image| image.id != record.id && image.foreign == record.foreign) {
             // A name points to one image of an architecture: the newest.
-            image.names.retain(|name| !full.contains_key(name));
+            image.names.retain(|name| !tag_digests.contains_key(name));
         }
 
         let index = match images.iter().position(|image| image.id == record.id) {
@@ -163,8 +164,8 @@ impl Index {
         }
 
         let mut references: BTreeSet<String> = image.names.iter().cloned().collect();
-        references.extend(full.keys().cloned());
-        image.tag_digests.extend(full);
+        references.extend(tag_digests.keys().cloned());
+        image.tag_digests.extend(tag_digests);
         image.names = references.into_iter().collect();
 
         let mut digests: BTreeSet<String> = image.repo_digests.iter().cloned().collect();
@@ -230,9 +231,9 @@ impl IndexFile {
             Err(error) => return Err(error).context(on("read", &file)),
         };
 
-        let with_guard = self.index.images.len();
+        let count_with_guard = self.index.images.len();
         self.index.images.retain(|image| image.foreign.as_deref() != Some(GUARD));
-        self.is_guarded = self.index.images.len() < with_guard;
+        self.is_guarded = self.index.images.len() < count_with_guard;
         self.stamp = stamp;
         Ok(())
     }

@@ -124,28 +124,33 @@ impl ImageStore {
     /// A document is missing or unreadable, or there are too many references.
     pub fn closure(&self, root: &Digest) -> Result<ManifestClosure> {
         match self.closures().get(root) {
-            Some(below) => Ok(below),
+            Some(closure) => Ok(closure),
             None => Ok(self.closures().insert(root, self.walk(root)?)),
         }
     }
 
     fn walk(&self, root: &Digest) -> Result<BTreeSet<Digest>> {
-        let mut found = BTreeSet::from([root.clone()]);
+        let mut reachable = BTreeSet::from([root.clone()]);
         let mut level = vec![root.clone()];
         for _ in 0..DEPTH_MAX {
             let mut next = Vec::new();
             for manifest in &level {
                 let content = self.content(manifest)?;
-                found.extend(content.blobs);
-                next.extend(content.manifests.into_iter().filter(|manifest| found.insert(manifest.clone())));
-                if found.len() > REFERENCES_MAX {
+                reachable.extend(content.blobs);
+                for child in content.manifests {
+                    let is_new = reachable.insert(child.clone());
+                    if is_new {
+                        next.push(child);
+                    }
+                }
+                if reachable.len() > REFERENCES_MAX {
                     return Err(invalid_manifest(root, &format!("it names more than {REFERENCES_MAX} blobs")));
                 }
             }
 
             level = next;
             if level.is_empty() {
-                return Ok(found);
+                return Ok(reachable);
             }
         }
         Err(invalid_manifest(root, &format!("its indexes are more than {DEPTH_MAX} deep")))

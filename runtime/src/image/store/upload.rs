@@ -46,8 +46,8 @@ impl Upload {
     }
 
     /// Appends a chunk. After a failure, such as a full disk, the upload is unusable.
-    pub fn write(&mut self, piece: &[u8]) -> Result<()> {
-        self.file.write_all(piece).context(|| "write a blob".into())
+    pub fn write(&mut self, chunk: &[u8]) -> Result<()> {
+        self.file.write_all(chunk).context(|| "write a blob".into())
     }
 
     /// Verifies the digest and moves the blob into the store.
@@ -69,8 +69,8 @@ impl Upload {
     pub(in crate::image) fn commit_as(self, subject: &str, expected: &Digest) -> Result<()> {
         let path = self.path();
         self.file.finish().1.verify(expected, subject)?;
-        let place = self.store.blob_path(expected);
-        fs::rename(&path, &place).context(on("store", &place))
+        let blob_path = self.store.blob_path(expected);
+        fs::rename(&path, &blob_path).context(on("store", &blob_path))
     }
 }
 

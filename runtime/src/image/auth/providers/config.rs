@@ -70,11 +70,13 @@ pub fn read(text: &str) -> Result<Vec<Provider>, String> {
     if config.api_version != VERSION || config.kind != "CredentialProviderConfig" {
         return Err(format!("it must be a CredentialProviderConfig of {VERSION}"));
     }
-    let validation_error = config
-        .providers
-        .iter()
-        .find_map(|provider| Some(format!("provider {:?}: {}", provider.name, provider.validation_error()?)));
-    validation_error.map_or(Ok(config.providers), Err)
+
+    for provider in &config.providers {
+        if let Some(error) = provider.validation_error() {
+            return Err(format!("provider {:?}: {error}", provider.name));
+        }
+    }
+    Ok(config.providers)
 }
 
 #[cfg(test)]

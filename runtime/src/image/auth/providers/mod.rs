@@ -45,9 +45,7 @@ impl CredentialProviders {
                 }
 
                 let program = bin_dir.join(&provider.name);
-                if !fs::metadata(&program)
-                    .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-                {
+                if !is_executable(&program) {
                     return Err(invalid(&file, format!("there is no program {} that can be run", program.display())));
                 }
                 plugins.push(Plugin::new(provider, program));
@@ -63,17 +61,21 @@ impl CredentialProviders {
     /// Credentials from all plugins that match an image. Failures are only appended to `notes`, because the image may
     /// need no credentials.
     pub(in crate::image) async fn credentials(&self, image: &ImageName, notes: &mut String) -> Vec<Credentials> {
-        let mut found = Vec::new();
+        let mut matching = Vec::new();
         for plugin in self.plugins.iter() {
             if plugin.provider.match_images.iter().any(|images| pattern::covers(images, &image.family())) {
                 match plugin.credentials(image).await {
-                    Ok(credentials) => found.extend(credentials),
+                    Ok(credentials) => matching.extend(credentials),
                     Err(reason) => *notes += &format!(" (the credential provider {}: {reason})", plugin.provider.name),
                 }
             }
         }
-        found
+        matching
     }
+}
+
+fn is_executable(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
 /// The file itself, or a directory's YAML and JSON files sorted by name.
@@ -82,7 +84,9 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
         return Ok(vec![path.to_owned()]);
     }
     let mut files: Vec<_> = fs::read_dir(path).context(on("list", path))?.flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json"));
+    files.retain(|file| {
+        file.extension().is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json")
+    });
     files.sort();
     Ok(files)
 }

@@ -31,8 +31,8 @@ impl Plugin {
 
     /// Its credentials for an image, or an error that is safe to show to the pod's owner.
     pub async fn credentials(&self, image: &ImageName) -> Result<Vec<Credentials>, String> {
-        let late = |_| format!("it did not respond within {} s", RUN_TIMEOUT.as_secs());
-        tokio::time::timeout(RUN_TIMEOUT, self.cached_or_run(image)).await.map_err(late)?
+        let timed_out = |_| format!("it did not respond within {} s", RUN_TIMEOUT.as_secs());
+        tokio::time::timeout(RUN_TIMEOUT, self.cached_or_run(image)).await.map_err(timed_out)?
     }
 
     async fn cached_or_run(&self, image: &ImageName) -> Result<Vec<Credentials>, String> {
@@ -68,7 +68,7 @@ impl Plugin {
             let _ = input.write_all(request.as_bytes()).await;
         }
 
-        let (stdout, stderr) = tokio::try_join!(output(child.stdout.take()), output(child.stderr.take()))?;
+        let (stdout, stderr) = tokio::try_join!(read_output(child.stdout.take()), read_output(child.stderr.take()))?;
         let status = child.wait().await?;
         if !status.success() {
             let stderr = String::from_utf8_lossy(&stderr);
@@ -79,7 +79,7 @@ impl Plugin {
     }
 }
 
-async fn output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     pipe.ok_or(io::ErrorKind::BrokenPipe)?.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut text).await?;
     if text.len() as u64 > OUTPUT_BYTES_MAX {

@@ -74,9 +74,9 @@ impl CachedResponse {
 
     /// The credentials for an image, most specific match first.
     pub fn credentials(&self, image: &ImageName) -> Vec<Credentials> {
-        let mut found: Vec<_> = self.auth.iter().filter(|(key, _)| pattern::covers(key, &image.family())).collect();
-        found.sort_by_key(|(key, _)| std::cmp::Reverse(pattern::specificity(key)));
-        found
+        let mut matching: Vec<_> = self.auth.iter().filter(|(key, _)| pattern::covers(key, &image.family())).collect();
+        matching.sort_by_key(|(key, _)| std::cmp::Reverse(pattern::specificity(key)));
+        matching
             .iter()
             .map(|(_, auth)| Credentials { username: auth.username.clone(), password: auth.password.clone() })
             .collect()
