@@ -76,10 +76,10 @@ pub fn encrypt<T>(
 
 /// Decrypts the input if it is encrypted.
 pub(crate) fn decrypt<'r>(mut input: impl Read + 'r, identities: &Identities) -> anyhow::Result<Box<dyn Read + 'r>> {
-    let mut start = Vec::new();
-    input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;
-    let is_encrypted = start == MAGIC;
-    let input = Cursor::new(start).chain(input);
+    let mut header = Vec::new();
+    input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut header)?;
+    let is_encrypted = header == MAGIC;
+    let input = Cursor::new(header).chain(input);
     if !is_encrypted {
         return Ok(Box::new(input));
     }

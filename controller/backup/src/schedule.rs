@@ -42,11 +42,11 @@ impl Schedule {
 
 /// When the next backup is due, and when it counts as overdue. The time before the server `started` does not count.
 pub fn next_and_deadline(
-    last: Option<Timestamp>,
+    last_backup: Option<Timestamp>,
     started: Timestamp,
     interval: SignedDuration,
 ) -> (Timestamp, Timestamp) {
-    let next = last.map_or(started + interval.min(FIRST_DELAY), |last| last + interval);
+    let next = last_backup.map_or(started + interval.min(FIRST_DELAY), |last_backup| last_backup + interval);
     let grace = interval.clamp(SignedDuration::from_secs(10), SignedDuration::from_hours(1));
     (next, next.max(started) + grace)
 }

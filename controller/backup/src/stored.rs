@@ -81,10 +81,10 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
         entries => entries.with_context(|| format!("listing {}", dir.display()))?,
     };
     let stored = |entry: std::fs::DirEntry| {
-        let file = entry.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        let metadata = entry.metadata().ok().filter(std::fs::Metadata::is_file)?;
         let location = entry.path().display().to_string();
-        let modified = file.modified().ok()?.try_into().ok()?;
-        Some(Stored { location, server: None, bytes: file.len(), modified })
+        let modified = metadata.modified().ok()?.try_into().ok()?;
+        Some(Stored { location, server: None, bytes: metadata.len(), modified })
             .filter(|stored| !stored.name().starts_with('.'))
     };
     Ok(entries.flatten().filter_map(stored).collect())
@@ -94,8 +94,8 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
 pub fn is_on_file_server(dir: &Path) -> bool {
     // Source: statfs(2).
     const MAGIC_NUMBERS: [u32; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
-    let found = dir.ancestors().find_map(|dir| nix::sys::statfs::statfs(dir).ok());
-    found.is_some_and(|found| MAGIC_NUMBERS.contains(&(found.filesystem_type().0 as u32)))
+    let filesystem = dir.ancestors().find_map(|dir| nix::sys::statfs::statfs(dir).ok());
+    filesystem.is_some_and(|filesystem| MAGIC_NUMBERS.contains(&(filesystem.filesystem_type().0 as u32)))
 }
 
 /// Makes the next read of a synced file come from its disk.
@@ -135,8 +135,12 @@ impl NewFile {
             let digest = digest_of(&file)?;
             drop_cache(&file).map(|()| digest)
         };
-        let found = read().with_context(|| format!("reading {} back", path.display()))?;
-        ensure!(found == sha256, "{} differs from what was written; check its disk, or use another", path.display());
+        let actual_sha256 = read().with_context(|| format!("reading {} back", path.display()))?;
+        ensure!(
+            actual_sha256 == sha256,
+            "{} differs from what was written; check its disk, or use another",
+            path.display()
+        );
 
         self.finish(path)
     }
