@@ -38,25 +38,25 @@ struct Disk<'a> {
     attached: BTreeMap<&'a str, (Volume<'a>, &'a Document)>,
 }
 
-fn disks<'a>(world: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
+fn disks<'a>(state: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
     let mut disks = BTreeMap::<String, Disk<'a>>::new();
     // A move or a restore attaches the volume itself, so the pods that follow it need a later attachment.
-    for volume in world.volumes().filter(|volume| !is_held(volume.object)) {
-        let object = world.view.csi_drivers.get(&Key::new("", volume.driver()));
-        let is_attached = object.is_none_or(|object| object.json["spec"]["attachRequired"] != false);
-        let is_bound_to_it =
-            |claim: &Key| world.volume_of(claim).is_some_and(|bound| bound.driven.name == volume.driven.name);
-        let Some(claim) = claim_of(volume.object).filter(|claim| is_attached && is_bound_to_it(claim)) else {
+    for volume in state.volumes().filter(|volume| !is_held(volume.object)) {
+        let object = state.view.csi_drivers.get(&Key::new("", volume.driver()));
+        let requires_attach = object.is_none_or(|object| object.json["spec"]["attachRequired"] != false);
+        let is_bound_to_volume =
+            |claim: &Key| state.volume_of(claim).is_some_and(|bound| bound.driven.name == volume.driven.name);
+        let Some(claim) = claim_of(volume.object).filter(|claim| requires_attach && is_bound_to_volume(claim)) else {
             continue;
         };
-        for (_, pod) in world.view.pods_with_claim(&claim).filter(|(_, pod)| !pod.is_finished()) {
+        for (_, pod) in state.view.pods_with_claim(&claim).filter(|(_, pod)| !pod.is_finished()) {
             let desired = pod.node.as_deref().map(|node| (node, (volume, &pod.identity)));
             disks.entry(volume.driven.unique_name()).or_default().desired.extend(desired);
         }
     }
 
-    for attachment in world.view.volume_attachments.values() {
-        let Some(volume) = world.volume(volume_name(attachment)) else { continue };
+    for attachment in state.view.volume_attachments.values() {
+        let Some(volume) = state.volume(volume_name(attachment)) else { continue };
         let node = meta::str_at(&attachment.json, &["spec", "nodeName"]);
         disks.entry(volume.driven.unique_name()).or_default().attached.insert(node, (volume, &**attachment));
     }
@@ -64,15 +64,15 @@ fn disks<'a>(world: &CsiState<'a>) -> BTreeMap<String, Disk<'a>> {
     disks
 }
 
-pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
+pub fn jobs(state: &CsiState<'_>) -> Vec<Job> {
     let mut jobs = Vec::new();
-    for Disk { desired, attached } in disks(world).into_values() {
+    for Disk { desired, attached } in disks(state).into_values() {
         let mut holder = attached.keys().next().copied();
         for (&node, &(volume, pod)) in desired.iter().filter(|(node, _)| !attached.contains_key(*node)) {
             let name = volume.driven.name;
             let holder = *holder.get_or_insert(node);
             // Its detach needs no call to the driver, so it is over in a moment.
-            let is_released = !desired.contains_key(holder) && !may_use(world, holder, &volume.driven.unique_name());
+            let is_released = !desired.contains_key(holder) && !may_use(state, holder, &volume.driven.unique_name());
             if is_released && volume.driver() == skiff_types::replicated::DRIVER {
                 continue;
             }
@@ -89,37 +89,37 @@ pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
         }
 
         for (node, (volume, attachment)) in attached {
-            let about = &attachment.identity;
-            jobs.extend(if desired.contains_key(node) && !about.deleting {
-                attach(world, volume, attachment, node).map(|work| work.about(about, FAILED))
+            let identity = &attachment.identity;
+            jobs.extend(if desired.contains_key(node) && !identity.deleting {
+                attach(state, volume, attachment, node).map(|work| work.about(identity, FAILED))
             } else {
-                detach(world, volume, attachment, node).map(|work| work.about(about, "FailedDetachVolume"))
+                detach(state, volume, attachment, node).map(|work| work.about(identity, "FailedDetachVolume"))
             });
         }
     }
     jobs
 }
 
-fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
+fn attach(state: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
     let driver = volume.driver();
     let source = volume.driven.source;
-    if meta::bool_at(&attachment.json, &["status", "attached"]) || !world.serves(driver) {
+    if meta::bool_at(&attachment.json, &["status", "attached"]) || !state.serves(driver) {
         return None;
     }
 
-    let about = attachment.identity.clone();
+    let identity = attachment.identity.clone();
     let finalizer = finalizer(driver);
     if !has_finalizer(volume.identity, &finalizer) && !volume.identity.deleting {
         return Some(Work::Write(add_finalizer(volume.identity, &finalizer, json!({}))));
     }
-    if !has_finalizer(&about, &finalizer) {
-        return Some(match world.entry(node, driver) {
-            Some(entry) => Work::Write(add_finalizer(&about, &finalizer, json!({NODE_ID: entry["nodeID"]}))),
+    if !has_finalizer(&identity, &finalizer) {
+        return Some(match state.entry(node, driver) {
+            Some(entry) => Work::Write(add_finalizer(&identity, &finalizer, json!({NODE_ID: entry["nodeID"]}))),
             None => Work::Stuck(format!("the driver {driver} is not registered on node {node}")),
         });
     }
 
-    let Some(node_id) = node_id(attachment) else { return Some(lacks_id()) };
+    let Some(node_id) = node_id(attachment) else { return Some(missing_node_id()) };
     let request = Request::Attach(ControllerPublishVolumeRequest {
         volume_id: volume.handle(),
         node_id,
@@ -130,7 +130,7 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
     });
 
     let call =
-        world.call(driver, Near::Volume(volume.object), secret_key(&source.controller_publish_secret_ref), request);
+        state.call(driver, Near::Volume(volume.object), secret_key(&source.controller_publish_secret_ref), request);
     Some(call.then(|response| {
         let status = match response {
             Ok(response) => {
@@ -138,30 +138,32 @@ fn attach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node:
             }
             Err(failure) => json!({"attachError": {"message": sanitize(&failure.message)}}),
         };
-        vec![Write::Status(about, status)]
+        vec![Write::Status(identity, status)]
     }))
 }
 
 /// Usage is checked both before and after deleting the attachment, because the node may start using the volume in
 /// between.
-fn detach(world: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
+fn detach(state: &CsiState<'_>, volume: Volume<'_>, attachment: &Document, node: &str) -> Option<Work> {
     let driver = volume.driver();
-    let about = attachment.identity.clone();
-    if may_use(world, node, &volume.driven.unique_name()) {
+    let identity = attachment.identity.clone();
+    if may_use(state, node, &volume.driven.unique_name()) {
         return None;
     }
-    if !about.deleting {
-        return Some(Work::Write(Write::Delete(about)));
+    if !identity.deleting {
+        return Some(Work::Write(Write::Delete(identity)));
     }
 
-    let finalizer = Some(finalizer(driver)).filter(|name| has_finalizer(&about, name) && world.serves(driver))?;
-    let Some(node_id) = node_id(attachment) else { return Some(lacks_id()) };
+    let finalizer = Some(finalizer(driver)).filter(|name| has_finalizer(&identity, name) && state.serves(driver))?;
+    let Some(node_id) = node_id(attachment) else { return Some(missing_node_id()) };
     let request = ControllerUnpublishVolumeRequest { volume_id: volume.handle(), node_id, secrets: StringMap::new() };
     let secret = secret_key(&volume.driven.source.controller_publish_secret_ref);
-    Some(world.call(driver, Near::Volume(volume.object), secret, Request::Detach(request)).then(move |response| {
+    Some(state.call(driver, Near::Volume(volume.object), secret, Request::Detach(request)).then(move |response| {
         match response {
-            Ok(_) => vec![remove_finalizer(&about, &finalizer)],
-            Err(failure) => vec![Write::Status(about, json!({"detachError": {"message": sanitize(&failure.message)}}))],
+            Ok(_) => vec![remove_finalizer(&identity, &finalizer)],
+            Err(failure) => {
+                vec![Write::Status(identity, json!({"detachError": {"message": sanitize(&failure.message)}}))]
+            }
         }
     }))
 }
@@ -171,16 +173,17 @@ fn node_id(attachment: &Document) -> Option<String> {
     meta::annotation(&attachment.json, NODE_ID).filter(|id| !id.is_empty()).map(String::from)
 }
 
-fn lacks_id() -> Work {
+fn missing_node_id() -> Work {
     Work::Stuck(format!("the annotation {NODE_ID} is missing; restore it with the nodeID from the node's CSINode"))
 }
 
 /// Whether a node may still be using a volume that none of its pods needs. Pods only leave a lost node when fenced or
 /// force-deleted.
-fn may_use(world: &CsiState<'_>, name: &str, volume: &String) -> bool {
-    let Some(node) = world.view.nodes.get(&Key::new("", name)) else { return false };
-    let fences = [fencing::LEASES, fencing::FENCES].iter().any(|name| fencing::annotation(node, name).is_some());
-    let is_fenced = fences && fencing::is_lease_withheld(node) && world.liveness.has_lapsed(name);
+fn may_use(state: &CsiState<'_>, name: &str, volume: &String) -> bool {
+    let Some(node) = state.view.nodes.get(&Key::new("", name)) else { return false };
+    let supports_fencing =
+        [fencing::LEASES, fencing::FENCES].iter().any(|name| fencing::annotation(node, name).is_some());
+    let is_fenced = supports_fencing && fencing::is_lease_withheld(node) && state.liveness.has_lapsed(name);
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.as_ref());
     in_use.is_some_and(|volumes| volumes.contains(volume))

@@ -97,8 +97,8 @@ async fn connect_controller(dial: &Dial, node: &str, driver: &str) -> Result<Con
 /// Given a volume name and a handle, returns whether another volume has that handle.
 type IsTaken<'a> = &'a (dyn Fn(&str, &str) -> bool + Sync);
 
-fn ensure_driver(holds: bool, otherwise: &str) -> Result<(), DriverError> {
-    if holds { Ok(()) } else { Err(DriverError::definite(format!("the driver {otherwise}"))) }
+fn ensure_driver(is_satisfied: bool, problem: &str) -> Result<(), DriverError> {
+    if is_satisfied { Ok(()) } else { Err(DriverError::definite(format!("the driver {problem}"))) }
 }
 
 impl Controller {
@@ -109,13 +109,13 @@ impl Controller {
         is_taken: IsTaken<'_>,
     ) -> Result<DriverResponse, DriverError> {
         let mut response = DriverResponse::default();
-        let counts_writers = self.service.has(SINGLE_NODE_MULTI_WRITER);
+        let supports_multi_writer = self.service.has(SINGLE_NODE_MULTI_WRITER);
 
         match request {
             Request::Create(mut request) => {
                 request.secrets = secrets;
                 for capability in &mut request.volume_capabilities {
-                    capability.fit(counts_writers);
+                    capability.fit(supports_multi_writer);
                 }
                 response.volume = self.create(request, is_taken).await?;
             }
@@ -127,7 +127,7 @@ impl Controller {
             Request::Attach(mut request) => {
                 request.secrets = secrets;
                 request.readonly &= self.service.has(PUBLISH_READONLY);
-                request.volume_capability.get_or_insert_default().fit(counts_writers);
+                request.volume_capability.get_or_insert_default().fit(supports_multi_writer);
                 let attached =
                     call_driver("ControllerPublishVolume", self.client.controller_publish_volume(request)).await?;
                 response.publish_context = attached.publish_context;
@@ -138,7 +138,7 @@ impl Controller {
             }
             Request::Expand(mut request) => {
                 request.secrets = secrets;
-                request.volume_capability.get_or_insert_default().fit(counts_writers);
+                request.volume_capability.get_or_insert_default().fit(supports_multi_writer);
                 let capacity_bytes = request.capacity_range.unwrap_or_default().required_bytes;
                 response.expanded = if self.service.has(EXPAND_VOLUME) {
                     call_driver("ControllerExpandVolume", self.client.controller_expand_volume(request)).await?
@@ -153,8 +153,8 @@ impl Controller {
             Request::Snapshot(mut request) => {
                 ensure_driver(self.service.has(CREATE_DELETE_SNAPSHOT), "does not support snapshots")?;
                 request.secrets = secrets;
-                let taken = call_driver("CreateSnapshot", self.client.create_snapshot(request)).await?;
-                response.snapshot = taken.snapshot.unwrap_or_default();
+                let created = call_driver("CreateSnapshot", self.client.create_snapshot(request)).await?;
+                response.snapshot = created.snapshot.unwrap_or_default();
                 ensure_driver(!response.snapshot.snapshot_id.is_empty(), "returned a snapshot without an ID")?;
             }
             Request::DeleteSnapshot(mut request) => {

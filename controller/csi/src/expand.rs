@@ -14,31 +14,32 @@ const RESIZING: &str = "Resizing";
 const RESIZE_ERROR: &str = "ControllerResizeError";
 const FAILED: &str = "VolumeResizeFailed";
 
-pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
+pub fn job(state: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
     let key = claim_of(volume.object)?;
-    let claim = world.view.persistent_volume_claims.get(&key)?;
+    let claim = state.view.persistent_volume_claims.get(&key)?;
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
     let requested = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
     let current = size_bytes(volume.driven.spec);
     let is_pending = status.conditions.iter().flatten().any(|condition| condition.type_ == RESIZE_PENDING);
-    if requested <= storage(status.capacity.as_ref())
-        || is_pending && requested <= current
-        || !world.serves(volume.driver())
-    {
+    let is_large_enough = requested <= storage(status.capacity.as_ref());
+    let is_waiting_for_node = is_pending && requested <= current;
+    if is_large_enough || is_waiting_for_node || !state.serves(volume.driver()) {
         return None;
     }
-    let is_bound_to_it = world.volume_of(&key)?.driven.name == volume.driven.name;
-    let about = world.claim_identity(&key).filter(|about| is_bound_to_it && !about.deleting)?;
+
+    let is_bound_to_volume = state.volume_of(&key)?.driven.name == volume.driven.name;
+    let claim_identity =
+        state.claim_identity(&key).filter(|claim_identity| is_bound_to_volume && !claim_identity.deleting)?;
 
     // Quota counts the allocated size, so it is recorded before the volume grows.
     let target = requested.max(current);
     if storage(status.allocated_resources.as_ref()) != target {
-        let started = json!({
+        let resizing_status = json!({
             "allocatedResources": {"storage": size(target)},
             "allocatedResourceStatuses": {"storage": "ControllerResizeInProgress"},
             "conditions": conditions(status, &[(RESIZING, "")]),
         });
-        return Some(Work::Write(Write::Status(about.clone(), started)).about(about, FAILED));
+        return Some(Work::Write(Write::Status(claim_identity.clone(), resizing_status)).about(claim_identity, FAILED));
     }
 
     let request = Request::Expand(ControllerExpandVolumeRequest {
@@ -48,10 +49,10 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
         volume_capability: Some(volume.driven.capability()),
     });
     let secret = secret_key(&volume.driven.source.controller_expand_secret_ref);
-    let claim = about.clone();
+    let claim = claim_identity.clone();
     let object = volume.identity.clone();
     let status = status.clone();
-    let work = world.call(volume.driver(), Near::Volume(volume.object), secret, request).then(move |response| {
+    let work = state.call(volume.driver(), Near::Volume(volume.object), secret, request).then(move |response| {
         let response = match response {
             Ok(response) => response,
             Err(failure) => {
@@ -71,7 +72,7 @@ pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
         };
         vec![Write::Change(object, json!({"spec": {"capacity": capacity}})), Write::Status(claim, status)]
     });
-    Some(work.about(about, FAILED))
+    Some(work.about(claim_identity, FAILED))
 }
 
 /// The PVC's conditions, with those of the resizer replaced by these types and messages.

@@ -32,27 +32,27 @@ const SECRETS: [(&str, &str); 5] = [
     ("node-expand", "nodeExpandSecretRef"),
 ];
 
-pub fn job(world: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
+pub fn job(state: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
     let is_in_flight = is_provisioning(claim);
-    let is_open = volume_name(claim).is_none();
-    let about = (is_open || is_in_flight).then(|| world.claim_identity(key))??;
+    let is_unbound = volume_name(claim).is_none();
+    let identity = (is_unbound || is_in_flight).then(|| state.claim_identity(key))??;
     let driver = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PROVISIONER));
-    let is_provisioned = world.volume(&format!("pvc-{}", about.uid)).is_some();
-    let is_wanted = is_open && !about.deleting;
+    let is_provisioned = state.volume(&format!("pvc-{}", identity.uid)).is_some();
+    let needs_volume = is_unbound && !identity.deleting;
 
     let planned = driver
-        .filter(|driver| !is_provisioned && world.serves(driver))
-        .map(|driver| provision_work(world, about, claim, driver));
+        .filter(|driver| !is_provisioned && state.serves(driver))
+        .map(|driver| provision_work(state, identity, claim, driver));
     let work = match planned {
         Some(Ok(work)) if is_in_flight => work,
-        Some(Ok(_)) if is_wanted => Work::Write(add_finalizer(about, PROVISIONING_FINALIZER, json!({}))),
-        Some(Err(error)) if is_wanted => Work::Stuck(error),
-        _ if has_finalizer(about, PROVISIONING_FINALIZER) && (is_provisioned || !is_wanted) => {
-            Work::Write(remove_finalizer(about, PROVISIONING_FINALIZER))
+        Some(Ok(_)) if needs_volume => Work::Write(add_finalizer(identity, PROVISIONING_FINALIZER, json!({}))),
+        Some(Err(error)) if needs_volume => Work::Stuck(error),
+        _ if has_finalizer(identity, PROVISIONING_FINALIZER) && (is_provisioned || !needs_volume) => {
+            Work::Write(remove_finalizer(identity, PROVISIONING_FINALIZER))
         }
         _ => return None,
     };
-    Some(work.about(about, "ProvisioningFailed"))
+    Some(work.about(identity, "ProvisioningFailed"))
 }
 
 fn is_provisioning(claim: &PersistentVolumeClaim) -> bool {
@@ -60,9 +60,9 @@ fn is_provisioning(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Whether a driver may be copying from this PVC or snapshot.
-pub fn is_source(world: &CsiState<'_>, kind: &str, key: &Key) -> bool {
+pub fn is_source(state: &CsiState<'_>, kind: &str, key: &Key) -> bool {
     let claims =
-        world.view.persistent_volume_claims.namespace(&key.namespace).filter(|(_, claim)| is_provisioning(claim));
+        state.view.persistent_volume_claims.namespace(&key.namespace).filter(|(_, claim)| is_provisioning(claim));
     let mut sources = claims.filter_map(|(_, claim)| claim.spec.as_ref().map(data_source));
     sources.any(|source| source["kind"] == kind && source["name"] == key.name)
 }
@@ -72,14 +72,14 @@ fn data_source(spec: &PersistentVolumeClaimSpec) -> Value {
 }
 
 fn provision_work(
-    world: &CsiState<'_>,
-    about: &Arc<Identity>,
+    state: &CsiState<'_>,
+    identity: &Arc<Identity>,
     claim: &PersistentVolumeClaim,
     driver: &str,
 ) -> Result<Work, String> {
     let spec = claim.spec.clone().unwrap_or_default();
     let class_name = class_of(claim).unwrap_or_default();
-    let class = world.view.storage_classes.get(&Key::new("", class_name)).filter(|class| class.provisioner == driver);
+    let class = state.view.storage_classes.get(&Key::new("", class_name)).filter(|class| class.provisioner == driver);
     let class = class.ok_or_else(|| format!("StorageClass {class_name:?} of driver {driver} not found"))?;
     if spec.selector.is_some() {
         return Err("dynamic provisioning does not support a selector; remove it from the claim".into());
@@ -87,8 +87,8 @@ fn provision_work(
 
     let parameters = Parameters {
         all: class.parameters.clone().unwrap_or_default(),
-        created: ("pv", format!("pvc-{}", about.uid)),
-        requester: ("pvc", Key::clone(&about.key)),
+        created: ("pv", format!("pvc-{}", identity.uid)),
+        requester: ("pvc", Key::clone(&identity.key)),
         annotations: claim.metadata.annotations.clone().unwrap_or_default(),
     };
 
@@ -96,8 +96,8 @@ fn provision_work(
         let volume_mode = spec.volume_mode.clone();
         let mount_options = class.mount_options.clone();
         let access_modes = Some(vec![mode.clone()]);
-        let like = PersistentVolumeSpec { access_modes, volume_mode, mount_options, ..Default::default() };
-        capability(&like, parameters.reserved("fstype"))
+        let volume_spec = PersistentVolumeSpec { access_modes, volume_mode, mount_options, ..Default::default() };
+        capability(&volume_spec, parameters.reserved("fstype"))
     };
     let node = selected_node(claim);
     let required_bytes = storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
@@ -107,18 +107,18 @@ fn provision_work(
         volume_capabilities: spec.access_modes.iter().flatten().map(capability_for).collect(),
         parameters: parameters.of_driver(),
         secrets: StringMap::new(),
-        volume_content_source: source(world, &about.key.namespace, &spec, driver, required_bytes)?,
-        accessibility_requirements: topology::required(world, class, node, &about.uid)?,
+        volume_content_source: source(state, &identity.key.namespace, &spec, driver, required_bytes)?,
+        accessibility_requirements: topology::required(state, class, node, &identity.uid)?,
     };
 
-    let object = volume(about, &spec, class, &parameters)?;
-    let about = about.clone();
-    let is_unwanted = about.deleting || volume_name(claim).is_some();
-    let near = node.map_or(Near::Anywhere, Near::Node);
-    let call = world.call(driver, near, parameters.secret("provisioner")?, Request::Create(request));
+    let object = volume(identity, &spec, class, &parameters)?;
+    let identity = identity.clone();
+    let is_unwanted = identity.deleting || volume_name(claim).is_some();
+    let locality = node.map_or(Near::Anywhere, Near::Node);
+    let call = state.call(driver, locality, parameters.secret("provisioner")?, Request::Create(request));
     Ok(call.then(move |response| match response {
         Ok(response) => on_created(object, &response.volume, required_bytes),
-        Err(failure) if failure.is_final && is_unwanted => vec![remove_finalizer(&about, PROVISIONING_FINALIZER)],
+        Err(failure) if failure.is_final && is_unwanted => vec![remove_finalizer(&identity, PROVISIONING_FINALIZER)],
         Err(_) => Vec::new(),
     }))
 }
@@ -170,28 +170,28 @@ struct DataSource<'a> {
 }
 
 fn source(
-    world: &CsiState<'_>,
+    state: &CsiState<'_>,
     namespace: &str,
     spec: &PersistentVolumeClaimSpec,
     driver: &str,
     required_bytes: i64,
 ) -> Result<Option<VolumeContentSource>, String> {
-    let named = data_source(spec);
-    let kind = meta::str_at(&named, &["kind"]);
-    let key = Key::new(namespace, meta::str_at(&named, &["name"]));
-    if !["", namespace].contains(&meta::str_at(&named, &["namespace"])) {
+    let reference = data_source(spec);
+    let kind = meta::str_at(&reference, &["kind"]);
+    let key = Key::new(namespace, meta::str_at(&reference, &["name"]));
+    if !["", namespace].contains(&meta::str_at(&reference, &["namespace"])) {
         return Err("a dataSource must be in the claim's own namespace".into());
     }
 
-    let original = match (meta::str_at(&named, &["apiGroup"]), kind) {
+    let original = match (meta::str_at(&reference, &["apiGroup"]), kind) {
         (_, "") => return Ok(None),
-        ("", "PersistentVolumeClaim") => world.volume_of(&key).map(|volume| DataSource {
+        ("", "PersistentVolumeClaim") => state.volume_of(&key).map(|volume| DataSource {
             source: VolumeContentSource { snapshot: None, volume: Some(Handle { id: volume.handle() }) },
             driver: volume.driver(),
             size_bytes: size_bytes(volume.driven.spec),
             is_block: Some(is_block(volume.driven.spec)),
         }),
-        (SNAPSHOTS, "VolumeSnapshot") => snapshot(world, &key),
+        (SNAPSHOTS, "VolumeSnapshot") => snapshot(state, &key),
         _ => {
             return Err(format!(
                 "CSI drivers cannot copy a {kind}; the claim is waiting for a volume populator of that kind"
@@ -215,22 +215,24 @@ fn source(
 }
 
 /// The content must reference the snapshot too, because any user can create a snapshot that names another's content.
-fn snapshot<'a>(world: &CsiState<'a>, key: &Key) -> Option<DataSource<'a>> {
-    let snapshot = &world.view.snapshots.get(key)?.json;
+fn snapshot<'a>(state: &CsiState<'a>, key: &Key) -> Option<DataSource<'a>> {
+    let snapshot = &state.view.snapshots.get(key)?.json;
     let name = meta::str_at(snapshot, &["status", "boundVolumeSnapshotContentName"]);
-    let content = &world.view.snapshot_contents.get(&Key::new("", name))?.json;
+    let content = &state.view.snapshot_contents.get(&Key::new("", name))?.json;
 
     let is_bound_to_snapshot = content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot);
     let id = content["status"]["snapshotHandle"].as_str()?.to_owned();
-    let may_change =
+    let allows_mode_change =
         meta::annotation(content, "snapshot.storage.kubernetes.io/allow-volume-mode-change") == Some("true");
 
-    (is_bound_to_snapshot && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| {
-        DataSource {
-            source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
-            driver: meta::str_at(content, &["spec", "driver"]),
-            size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),
-            is_block: content["spec"]["sourceVolumeMode"].as_str().filter(|_| !may_change).map(|mode| mode == "Block"),
-        }
+    let is_ready = content["status"]["readyToUse"] == true;
+    (is_bound_to_snapshot && is_ready && !meta::is_being_deleted(content)).then(|| DataSource {
+        source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
+        driver: meta::str_at(content, &["spec", "driver"]),
+        size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),
+        is_block: content["spec"]["sourceVolumeMode"]
+            .as_str()
+            .filter(|_| !allows_mode_change)
+            .map(|mode| mode == "Block"),
     })
 }

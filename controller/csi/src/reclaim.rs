@@ -9,49 +9,53 @@ use crate::world::{CsiState, Near, Volume};
 use skiff_csi::csi::DeleteVolumeRequest;
 use skiff_view::claims::claim_of;
 
-pub fn job(world: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
-    let about = volume.identity.clone();
+pub fn job(state: &CsiState<'_>, volume: Volume<'_>) -> Option<Job> {
+    let identity = volume.identity.clone();
     let phase = volume.object.status.as_ref().and_then(|status| status.phase.as_deref());
     let is_released = matches!(phase, Some("Released" | "Failed"));
     // The phase lags the spec, and the volume may have just been rebound to another PVC.
-    let owner =
+    let claim_uid =
         volume.driven.spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref()).filter(|uid| !uid.is_empty());
-    let is_reclaimable = owner.map_or(about.deleting, |uid| is_released && world.view.identity(uid).is_none());
-    if !is_reclaimable || !world.serves(volume.driver()) || is_needed(world, volume) {
+    let is_reclaimable = claim_uid.map_or(identity.deleting, |uid| is_released && state.view.identity(uid).is_none());
+    if !is_reclaimable || !state.serves(volume.driver()) || is_needed(state, volume) {
         return None;
     }
 
     let annotations = volume.object.metadata.annotations.clone().unwrap_or_default();
-    let deletes_data = owner.is_some()
+    let should_delete_data = claim_uid.is_some()
         && volume.driven.spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
         && annotations.get(PROVISIONED_BY).is_some_and(|provisioner| provisioner == volume.driver());
-    let attacher = attach::finalizer(volume.driver());
+    let attacher_finalizer = attach::finalizer(volume.driver());
 
-    let work = if has_finalizer(&about, &attacher) {
-        Work::Write(remove_finalizer(&about, &attacher))
-    } else if deletes_data && (!about.deleting || has_finalizer(&about, PV_FINALIZER)) {
+    let work = if has_finalizer(&identity, &attacher_finalizer) {
+        Work::Write(remove_finalizer(&identity, &attacher_finalizer))
+    } else if should_delete_data && (!identity.deleting || has_finalizer(&identity, PV_FINALIZER)) {
         let request = Request::Delete(DeleteVolumeRequest { volume_id: volume.handle(), ..Default::default() });
-        let call = world.call(
+        let call = state.call(
             volume.driver(),
             Near::Volume(volume.object),
             secret_from_annotations(DELETION_SECRET, &annotations),
             request,
         );
         call.then(|response| {
-            if response.is_ok() { vec![remove_finalizer(&about, PV_FINALIZER), Write::Delete(about)] } else { vec![] }
+            if response.is_ok() {
+                vec![remove_finalizer(&identity, PV_FINALIZER), Write::Delete(identity)]
+            } else {
+                vec![]
+            }
         })
-    } else if about.deleting && has_finalizer(&about, PV_FINALIZER) {
-        Work::Write(remove_finalizer(&about, PV_FINALIZER))
+    } else if identity.deleting && has_finalizer(&identity, PV_FINALIZER) {
+        Work::Write(remove_finalizer(&identity, PV_FINALIZER))
     } else {
         return None;
     };
     Some(work.about(volume.identity, "VolumeFailedDelete"))
 }
 
-fn is_needed(world: &CsiState<'_>, volume: Volume<'_>) -> bool {
+fn is_needed(state: &CsiState<'_>, volume: Volume<'_>) -> bool {
     let mut unready =
-        world.view.snapshot_contents.values().filter(|content| content.json["status"]["readyToUse"] != true);
-    world.view.volume_attachments.values().any(|attachment| attach::volume_name(attachment) == volume.driven.name)
+        state.view.snapshot_contents.values().filter(|content| content.json["status"]["readyToUse"] != true);
+    state.view.volume_attachments.values().any(|attachment| attach::volume_name(attachment) == volume.driven.name)
         || unready.any(|content| content.json["spec"]["source"]["volumeHandle"] == volume.handle())
-        || claim_of(volume.object).is_some_and(|claim| is_source(world, "PersistentVolumeClaim", &claim))
+        || claim_of(volume.object).is_some_and(|claim| is_source(state, "PersistentVolumeClaim", &claim))
 }

@@ -30,26 +30,33 @@ const CALLS_MAX: usize = 32;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Minimum pause between passes. Each pass scans all volumes, so the pause is twenty times its duration.
-const REST_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// All jobs that are currently due.
-pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
+pub fn jobs(state: &CsiState<'_>) -> Vec<Job> {
     let claims =
-        world.view.persistent_volume_claims.iter().filter_map(|(key, claim)| provision::job(world, key, claim));
+        state.view.persistent_volume_claims.iter().filter_map(|(key, claim)| provision::job(state, key, claim));
     let volumes =
-        world.volumes().filter_map(|volume| reclaim::job(world, volume).or_else(|| expand::job(world, volume)));
+        state.volumes().filter_map(|volume| reclaim::job(state, volume).or_else(|| expand::job(state, volume)));
     claims
         .chain(volumes)
-        .chain(attach::jobs(world))
-        .chain(snapshots::jobs(world))
-        .chain(node_status::jobs(world))
+        .chain(attach::jobs(state))
+        .chain(snapshots::jobs(state))
+        .chain(node_status::jobs(state))
         .collect()
+}
+
+#[derive(Clone, Copy, PartialEq)]
+struct JobType {
+    reason: &'static str,
+    work: Discriminant<Work>,
+    is_deleting: bool,
 }
 
 /// The last job for an object.
 struct LastJob {
     /// The job's type. A job of another type does not wait for this one's backoff.
-    sort: (&'static str, Discriminant<Work>, bool),
+    job_type: JobType,
     driver: Option<String>,
     /// The revision that the view must reach. `None` while the job runs.
     revision: Option<u64>,
@@ -59,7 +66,7 @@ struct LastJob {
 
 #[derive(Clone)]
 struct Executor {
-    leading: LeaderContext,
+    leader: LeaderContext,
     client: Client,
     dial: Dial,
 }
@@ -73,38 +80,38 @@ struct Task {
 }
 
 /// Runs while this server leads.
-pub async fn run(leading: LeaderContext, dial: Dial) -> TaskResult {
-    let mut updates = leading.changes.subscribe();
-    leading.wait_for_view().await?;
+pub async fn run(leader: LeaderContext, dial: Dial) -> TaskResult {
+    let mut updates = leader.changes.subscribe();
+    leader.wait_for_view().await?;
 
-    let client = leading.api.client(UserInfo::service_account("kube-system", ACCOUNT, "")).fenced(leading.term);
-    let mut task = Task { executor: Executor { leading, client, dial }, last: HashMap::new(), running: JoinSet::new() };
+    let client = leader.api.client(UserInfo::service_account("kube-system", ACCOUNT, "")).fenced(leader.term);
+    let mut task = Task { executor: Executor { leader, client, dial }, last: HashMap::new(), running: JoinSet::new() };
     loop {
-        let begun = Instant::now();
-        let view = task.executor.leading.view.read();
-        let mut due = task.start_due_jobs(&view);
+        let started_at = Instant::now();
+        let view = task.executor.leader.view.read();
+        let mut next_pass = task.start_due_jobs(&view);
         let has_drivers = !view.csi_nodes.is_empty()
             || view.persistent_volumes.values().any(|volume| CsiVolume::of(volume).is_some());
         drop(view);
-        let rested = Instant::now() + REST_MIN.max(begun.elapsed() * 20).min(Duration::from_secs(1));
+        let earliest_pass = Instant::now() + PAUSE_MIN.max(started_at.elapsed() * 20).min(Duration::from_secs(1));
         loop {
             tokio::select! {
-                () = sleep_until(due.max(rested)) => break,
-                Some(Ok((uid, changed))) = task.running.join_next() => task.finish_job(&uid, changed),
+                () = sleep_until(next_pass.max(earliest_pass)) => break,
+                Some(Ok((uid, has_changed))) = task.running.join_next() => task.finish_job(&uid, has_changed),
                 received = updates.recv() => match received {
-                    Ok(Changes::These(changes)) if !changes.iter().any(|change| concerns(change, has_drivers)) => {
+                    Ok(Changes::These(changes)) if !changes.iter().any(|change| is_relevant(change, has_drivers)) => {
                         continue;
                     }
                     Err(RecvError::Closed) => return Ok(()),
                     _ => {}
                 },
             }
-            due = rested;
+            next_pass = earliest_pass;
         }
     }
 }
 
-fn concerns(change: &Change, has_drivers: bool) -> bool {
+fn is_relevant(change: &Change, has_drivers: bool) -> bool {
     match change.resource.plural.as_str() {
         "pods" | "nodes" => has_drivers,
         plural => plural.starts_with("persistentvolume") || change.resource.group.ends_with("storage.k8s.io"),
@@ -115,44 +122,47 @@ impl Task {
     /// Starts the jobs that are ready, and returns when to run the next pass.
     fn start_due_jobs(&mut self, view: &View) -> Instant {
         let now = Instant::now();
-        let liveness = self.executor.leading.liveness.borrow().clone();
+        let liveness = self.executor.leader.liveness.borrow().clone();
         let jobs = jobs(&CsiState { view, liveness: &liveness });
         let is_seen = |last: &LastJob| last.revision.is_some_and(|revision| revision <= view.revision);
-        let open: HashSet<_> = jobs.iter().map(|job| job.about.uid.clone()).collect();
-        self.last.retain(|uid, last| !is_seen(last) || open.contains(uid));
+        let pending_uids: HashSet<_> = jobs.iter().map(|job| job.about.uid.clone()).collect();
+        self.last.retain(|uid, last| !is_seen(last) || pending_uids.contains(uid));
 
-        let mut due = now + BACKOFF_MAX;
+        let mut next_pass = now + BACKOFF_MAX;
         for job in jobs {
             let uid = job.about.uid.clone();
-            let sort = (job.reason, discriminant(&job.work), job.about.deleting);
+            let job_type =
+                JobType { reason: job.reason, work: discriminant(&job.work), is_deleting: job.about.deleting };
             let driver = if let Work::Call(call, _) = &job.work { Some(call.driver.clone()) } else { None };
             let (backoff, not_before) = match self.last.get(&uid) {
                 Some(last) if last.revision.is_none() => continue,
-                Some(last) if !is_seen(last) => (last.backoff, now + REST_MIN),
-                Some(last) if last.sort == sort => (last.backoff, last.retry_at),
+                Some(last) if !is_seen(last) => (last.backoff, now + PAUSE_MIN),
+                Some(last) if last.job_type == job_type => (last.backoff, last.retry_at),
                 _ => (Duration::ZERO, now),
             };
 
             if not_before > now {
-                due = due.min(not_before);
-            } else if self.last.values().filter(|last| last.revision.is_none() && last.driver == driver).count()
-                < CALLS_MAX
-            {
-                self.last.insert(uid.clone(), LastJob { sort, driver, revision: None, backoff, retry_at: now });
+                next_pass = next_pass.min(not_before);
+                continue;
+            }
+
+            let in_flight = self.last.values().filter(|last| last.revision.is_none() && last.driver == driver).count();
+            if in_flight < CALLS_MAX {
+                self.last.insert(uid.clone(), LastJob { job_type, driver, revision: None, backoff, retry_at: now });
                 let span = tracing::info_span!("volume", resource = %job.about.resource.plural, name = %job.about.key);
                 let work = tasks::inherit(self.executor.clone().execute(job).instrument(span));
                 self.running.spawn(async move {
-                    let changed = supervise::catch_panic_async("csi", &uid, work).await.unwrap_or(false);
-                    (uid, changed)
+                    let has_changed = supervise::catch_panic_async("csi", &uid, work).await.unwrap_or(false);
+                    (uid, has_changed)
                 });
             }
         }
-        due
+        next_pass
     }
 
-    fn finish_job(&mut self, uid: &str, changed: bool) {
+    fn finish_job(&mut self, uid: &str, has_changed: bool) {
         let Some(last) = self.last.get_mut(uid) else { return };
-        last.backoff = if changed { Duration::ZERO } else { (last.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
+        last.backoff = if has_changed { Duration::ZERO } else { (last.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
         last.revision = Some(self.executor.client.revision());
         last.retry_at = Instant::now() + last.backoff;
     }
@@ -170,11 +180,11 @@ impl Executor {
             }
         };
 
-        let before = self.client.revision();
+        let initial_revision = self.client.revision();
         for write in writes {
-            let written = self.write(&about, write).await;
-            skiff_manager::report_write(&about.key, written.as_ref().err().map(Box::as_ref));
-            match written {
+            let result = self.write(&about, write).await;
+            skiff_manager::report_write(&about.key, result.as_ref().err().map(Box::as_ref));
+            match result {
                 Ok(()) => {}
                 // A concurrent write won; the next pass decides again.
                 Err(status) if matches!(status.code(), 404 | 409) => return false,
@@ -185,7 +195,7 @@ impl Executor {
             }
         }
 
-        let Some(message) = failure else { return self.client.revision() > before };
+        let Some(message) = failure else { return self.client.revision() > initial_revision };
         self.record_event(&about, true, reason, message).await;
         false
     }
@@ -193,9 +203,9 @@ impl Executor {
     async fn call(&self, driver_call: Call) -> Result<DriverResponse, DriverError> {
         // Drivers are not fenced by term, so confirm leadership first. Otherwise a partitioned or paused server could
         // detach a volume based on a stale view.
-        let store = self.leading.api.store();
+        let store = self.leader.api.store();
         let has_quorum = store.barrier().await.inspect_err(|error| tasks::report_item_error(error)).is_ok();
-        if !has_quorum || store.leadership().borrow().term != self.leading.term {
+        if !has_quorum || store.leadership().borrow().term != self.leader.term {
             return Err(DriverError::uncertain("this server is no longer the leader".into()));
         }
 
@@ -208,11 +218,11 @@ impl Executor {
             secrets = convert::secrets(&secret).map_err(DriverError::definite)?;
         }
 
-        call(&self.dial, &self.leading.view, driver_call, secrets).await
+        call(&self.dial, &self.leader.view, driver_call, secrets).await
     }
 
     async fn write(&self, about: &Identity, write: Write) -> Result<(), Box<Status>> {
-        let kinds = self.leading.api.kinds().now();
+        let kinds = self.leader.api.kinds().now();
         let kind = |identity: &Identity| kinds.by_resource(&identity.resource.group, "v1", &identity.resource.plural);
         let (identity, subresource, patch) = match write {
             Write::Change(identity, mut patch) => {
@@ -247,7 +257,7 @@ impl Executor {
     async fn record_event(&self, about: &Identity, warning: bool, reason: &'static str, message: String) {
         let resource = Resource::clone(&about.resource);
         let key = Key::clone(&about.key);
-        let Some(kind) = self.leading.api.kinds().now().stored(&resource.group, &resource.plural) else { return };
+        let Some(kind) = self.leader.api.kinds().now().stored(&resource.group, &resource.plural) else { return };
 
         let note = EventNote {
             resource,
@@ -258,6 +268,6 @@ impl Executor {
             reason,
             message,
         };
-        self.leading.events.record(&self.client, &note, ACCOUNT).await;
+        self.leader.events.record(&self.client, &note, ACCOUNT).await;
     }
 }

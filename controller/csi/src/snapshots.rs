@@ -17,61 +17,62 @@ use skiff_view::{Document, Key};
 const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
 const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 const SECRET: &str = "snapshot.storage.kubernetes.io/deletion-secret";
-const DEFAULT_MARK: &str = "snapshot.storage.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// For a node-local volume, the node where the snapshot is created and later deleted.
 const NODE: &str = "skiff.dev/snapshot-node";
 
-pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
-    let snapshots = world.view.snapshots.values();
-    let contents = world.view.snapshot_contents.values();
+pub fn jobs(state: &CsiState<'_>) -> Vec<Job> {
+    let snapshots = state.view.snapshots.values();
+    let contents = state.view.snapshot_contents.values();
     let snapshots =
-        snapshots.filter_map(|document| Some(snapshot(world, document)?.about(&document.identity, "SnapshotFailed")));
+        snapshots.filter_map(|document| Some(snapshot(state, document)?.about(&document.identity, "SnapshotFailed")));
     let contents =
-        contents.filter_map(|document| Some(content(world, document)?.about(&document.identity, "SnapshotFailed")));
+        contents.filter_map(|document| Some(content(state, document)?.about(&document.identity, "SnapshotFailed")));
     snapshots.chain(contents).collect()
 }
 
-fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document) -> Option<Work> {
+fn snapshot(state: &CsiState<'_>, Document { identity, json }: &Document) -> Option<Work> {
     let source = &json["spec"]["source"];
-    let name = source["volumeSnapshotContentName"].as_str().map_or(format!("snapcontent-{}", about.uid), String::from);
-    let content = world.view.snapshot_contents.get(&Key::new("", &name)).filter(|content| {
-        let named = &content.json["spec"]["volumeSnapshotRef"];
-        let is_open = ["", about.uid.as_str()].contains(&meta::str_at(named, &["uid"]));
-        is_open && named["namespace"] == about.key.namespace && named["name"] == about.key.name
+    let name =
+        source["volumeSnapshotContentName"].as_str().map_or(format!("snapcontent-{}", identity.uid), String::from);
+    let content = state.view.snapshot_contents.get(&Key::new("", &name)).filter(|content| {
+        let reference = &content.json["spec"]["volumeSnapshotRef"];
+        let is_uid_compatible = ["", identity.uid.as_str()].contains(&meta::str_at(reference, &["uid"]));
+        is_uid_compatible && reference["namespace"] == identity.key.namespace && reference["name"] == identity.key.name
     });
 
-    if about.deleting {
-        let is_ours = has_finalizer(about, SNAPSHOT_FINALIZER) && SNAPSHOT_DRIVER.get(json).is_some();
+    if identity.deleting {
+        let is_ours = has_finalizer(identity, SNAPSHOT_FINALIZER) && SNAPSHOT_DRIVER.get(json).is_some();
         return match content.filter(|content| content.json["spec"]["deletionPolicy"] == "Delete") {
-            _ if !is_ours || is_source(world, "VolumeSnapshot", &about.key) => None,
+            _ if !is_ours || is_source(state, "VolumeSnapshot", &identity.key) => None,
             Some(content) if content.identity.deleting => None,
             Some(content) => Some(Work::Write(Write::Delete(content.identity.clone()))),
-            None => Some(Work::Write(remove_finalizer(about, SNAPSHOT_FINALIZER))),
+            None => Some(Work::Write(remove_finalizer(identity, SNAPSHOT_FINALIZER))),
         };
     }
 
-    let claim = source["persistentVolumeClaimName"].as_str().map(|name| Key::new(&about.key.namespace, name));
-    let volume = claim.and_then(|claim| world.volume_of(&claim));
+    let claim = source["persistentVolumeClaimName"].as_str().map(|name| Key::new(&identity.key.namespace, name));
+    let volume = claim.and_then(|claim| state.volume_of(&claim));
     let driver = content.map(|content| meta::str_at(&content.json, &["spec", "driver"])).or(volume.map(Volume::driver));
     let Some(driver) = driver else {
         return Some(Work::Stuck("its source is missing, not bound, or not a CSI volume".into()));
     };
 
     Some(Work::Write(match content {
-        _ if !world.serves(driver) => return None,
-        _ if !has_finalizer(about, SNAPSHOT_FINALIZER) => {
-            add_finalizer(about, SNAPSHOT_FINALIZER, json!({(SNAPSHOT_DRIVER.key): driver}))
+        _ if !state.serves(driver) => return None,
+        _ if !has_finalizer(identity, SNAPSHOT_FINALIZER) => {
+            add_finalizer(identity, SNAPSHOT_FINALIZER, json!({(SNAPSHOT_DRIVER.key): driver}))
         }
-        Some(content) if content.json["spec"]["volumeSnapshotRef"]["uid"] != about.uid => {
-            Write::Change(content.identity.clone(), json!({"spec": {"volumeSnapshotRef": {"uid": about.uid}}}))
+        Some(content) if content.json["spec"]["volumeSnapshotRef"]["uid"] != identity.uid => {
+            Write::Change(content.identity.clone(), json!({"spec": {"volumeSnapshotRef": {"uid": identity.uid}}}))
         }
-        Some(content) => Write::Status(about.clone(), changed_status(json, snapshot_status(&content.json))?),
+        Some(content) => Write::Status(identity.clone(), changed_status(json, snapshot_status(&content.json))?),
         // Do not retake it: a new snapshot would have later data under the same name.
         None if json["status"]["boundVolumeSnapshotContentName"].is_string() => {
-            let lost = json!({"readyToUse": false, "error": {"message": "its VolumeSnapshotContent is gone"}});
-            Write::Status(about.clone(), changed_status(json, lost)?)
+            let lost_status = json!({"readyToUse": false, "error": {"message": "its VolumeSnapshotContent is gone"}});
+            Write::Status(identity.clone(), changed_status(json, lost_status)?)
         }
-        None => match new_content(world, json, name, volume?) {
+        None => match new_content(state, json, name, volume?) {
             Ok(object) => Write::Create(object),
             Err(error) => return Some(Work::Stuck(error)),
         },
@@ -87,10 +88,10 @@ fn changed_status(object: &Value, status: Value) -> Option<Value> {
 /// The snapshot status that corresponds to a content.
 fn snapshot_status(content: &Value) -> Value {
     let status = &content["status"];
-    let taken = status["creationTime"].as_i64().and_then(|ns| jiff::Timestamp::from_nanosecond(ns.into()).ok());
+    let created_at = status["creationTime"].as_i64().and_then(|ns| jiff::Timestamp::from_nanosecond(ns.into()).ok());
     json!({
         "boundVolumeSnapshotContentName": meta::name(content), "readyToUse": status["readyToUse"] == true, "error": status["error"],
-        "creationTime": taken.map(meta::format_time), "restoreSize": status["restoreSize"].as_i64().map(size),
+        "creationTime": created_at.map(meta::format_time), "restoreSize": status["restoreSize"].as_i64().map(size),
     })
 }
 
@@ -101,14 +102,14 @@ fn parameters(class: &Value, content: &str, snapshot: &Value) -> Parameters {
     Parameters { all: string_map(&class["parameters"]), created, requester, annotations: StringMap::new() }
 }
 
-fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
+fn new_content(state: &CsiState<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
     let driver = volume.driver();
-    let named = snapshot["spec"]["volumeSnapshotClassName"].as_str();
+    let class_name = snapshot["spec"]["volumeSnapshotClassName"].as_str();
     let is_selected = |class: &&Value| {
-        let is_default = meta::annotation(class, DEFAULT_MARK) == Some("true");
-        class["driver"] == driver && named.map_or(is_default, |name| name == meta::name(class))
+        let is_default = meta::annotation(class, DEFAULT_CLASS_ANNOTATION) == Some("true");
+        class["driver"] == driver && class_name.map_or(is_default, |name| name == meta::name(class))
     };
-    let classes: Vec<_> = world.view.snapshot_classes.values().map(|class| &class.json).filter(is_selected).collect();
+    let classes: Vec<_> = state.view.snapshot_classes.values().map(|class| &class.json).filter(is_selected).collect();
     let [class] = classes[..] else {
         return Err(format!(
             "it names no VolumeSnapshotClass of driver {driver}, and the driver has no single default class"
@@ -119,7 +120,7 @@ fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Vol
         "namespace": meta::namespace(snapshot), "name": meta::name(snapshot), "uid": meta::uid(snapshot)});
     let mut annotations =
         secret_annotations(SECRET, parameters(class, &name, &reference).secret("snapshotter")?.as_ref());
-    if let [node] = &world.nodes(driver, Near::Volume(volume.object))[..] {
+    if let [node] = &state.nodes(driver, Near::Volume(volume.object))[..] {
         annotations.insert(NODE.into(), node.clone());
     }
 
@@ -133,73 +134,74 @@ fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Vol
     }))
 }
 
-fn content(world: &CsiState<'_>, Document { identity, json }: &Document) -> Option<Work> {
-    let about = identity.clone();
+fn content(state: &CsiState<'_>, Document { identity, json }: &Document) -> Option<Work> {
+    let identity = identity.clone();
     let spec = &json["spec"];
     let driver = meta::str_at(spec, &["driver"]);
     let snapshot = &spec["volumeSnapshotRef"];
-    let is_deleting = about.deleting
-        && world.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|identity| identity.deleting);
-    if !is_deleting && json["status"]["readyToUse"] == true || !world.serves(driver) {
+    let is_deleting = identity.deleting
+        && state.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|identity| identity.deleting);
+    let is_settled = !is_deleting && json["status"]["readyToUse"] == true;
+    if is_settled || !state.serves(driver) {
         return None;
     }
-    if !has_finalizer(&about, CONTENT_FINALIZER) {
-        return (!about.deleting).then(|| Work::Write(add_finalizer(&about, CONTENT_FINALIZER, json!({}))));
+    if !has_finalizer(&identity, CONTENT_FINALIZER) {
+        return (!identity.deleting).then(|| Work::Write(add_finalizer(&identity, CONTENT_FINALIZER, json!({}))));
     }
 
-    let near = meta::annotation(json, NODE).map_or(Near::Anywhere, Near::Node);
+    let locality = meta::annotation(json, NODE).map_or(Near::Anywhere, Near::Node);
     let call = |request| {
-        world.call(
+        state.call(
             driver,
-            near,
+            locality,
             secret_from_annotations(SECRET, &string_map(&json["metadata"]["annotations"])),
             request,
         )
     };
 
-    let class = world.view.snapshot_classes.get(&Key::new("", meta::str_at(spec, &["volumeSnapshotClassName"])));
+    let class = state.view.snapshot_classes.get(&Key::new("", meta::str_at(spec, &["volumeSnapshotClassName"])));
     let preprovisioned = spec["source"]["snapshotHandle"].as_str();
     Some(match (json["status"]["snapshotHandle"].as_str().or(preprovisioned), class) {
         _ if is_deleting && spec["deletionPolicy"] != "Delete" => {
-            Work::Write(remove_finalizer(&about, CONTENT_FINALIZER))
+            Work::Write(remove_finalizer(&identity, CONTENT_FINALIZER))
         }
         (Some(id), _) if is_deleting => {
             let request = DeleteSnapshotRequest { snapshot_id: id.into(), secrets: StringMap::new() };
             call(Request::DeleteSnapshot(request))
-                .then(move |response| response.iter().map(|_| remove_finalizer(&about, CONTENT_FINALIZER)).collect())
+                .then(move |response| response.iter().map(|_| remove_finalizer(&identity, CONTENT_FINALIZER)).collect())
         }
         _ if preprovisioned.is_some() => {
-            Work::Write(Write::Status(about, json!({"snapshotHandle": preprovisioned, "readyToUse": true})))
+            Work::Write(Write::Status(identity, json!({"snapshotHandle": preprovisioned, "readyToUse": true})))
         }
-        (_, None) if is_deleting => Work::Write(remove_finalizer(&about, CONTENT_FINALIZER)),
+        (_, None) if is_deleting => Work::Write(remove_finalizer(&identity, CONTENT_FINALIZER)),
         (_, None) => Work::Stuck("its VolumeSnapshotClass is gone".into()),
         // Also call it during deletion: the driver may have taken the snapshot, and only its response gives the ID to
         // delete.
         (_, Some(class)) => {
             let request = CreateSnapshotRequest {
                 source_volume_id: meta::str_at(spec, &["source", "volumeHandle"]).into(),
-                name: format!("snapshot-{}", snapshot["uid"].as_str().unwrap_or(&about.uid)),
+                name: format!("snapshot-{}", snapshot["uid"].as_str().unwrap_or(&identity.uid)),
                 secrets: StringMap::new(),
-                parameters: parameters(&class.json, &about.key.name, snapshot).of_driver(),
+                parameters: parameters(&class.json, &identity.key.name, snapshot).of_driver(),
             };
-            let before = json.clone();
+            let observed = json.clone();
             call(Request::Snapshot(request)).then(move |response| {
                 let status = match response {
-                    Ok(response) => taken(&response.snapshot),
+                    Ok(response) => content_status(&response.snapshot),
                     Err(failure) if failure.is_final && is_deleting => {
-                        return vec![remove_finalizer(&about, CONTENT_FINALIZER)];
+                        return vec![remove_finalizer(&identity, CONTENT_FINALIZER)];
                     }
                     Err(failure) => json!({"readyToUse": false, "error": {"message": failure.message}}),
                 };
-                Vec::from_iter(changed_status(&before, status).map(|status| Write::Status(about, status)))
+                Vec::from_iter(changed_status(&observed, status).map(|status| Write::Status(identity, status)))
             })
         }
     })
 }
 
-fn taken(snapshot: &Snapshot) -> Value {
-    let at_ns =
-        snapshot.creation_time.map(|at| at.seconds.saturating_mul(1_000_000_000).saturating_add(at.nanos.into()));
-    json!({"snapshotHandle": snapshot.snapshot_id, "readyToUse": snapshot.ready_to_use, "creationTime": at_ns,
+fn content_status(snapshot: &Snapshot) -> Value {
+    let created_at_ns =
+        snapshot.creation_time.map(|time| time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into()));
+    json!({"snapshotHandle": snapshot.snapshot_id, "readyToUse": snapshot.ready_to_use, "creationTime": created_at_ns,
         "restoreSize": snapshot.size_bytes.max(0), "error": null})
 }

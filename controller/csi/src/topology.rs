@@ -11,32 +11,34 @@ use std::collections::BTreeSet;
 /// `node` is the selected node of the PVC's first pod. Without one, the preferred order is rotated by `uid` to spread
 /// volumes.
 pub fn required(
-    world: &CsiState<'_>,
+    state: &CsiState<'_>,
     class: &StorageClass,
     node: Option<&str>,
     uid: &str,
 ) -> Result<Option<TopologyRequirement>, String> {
-    let nodes = world.view.csi_nodes.iter().map(|(key, _)| key.name.as_str());
-    let nodes = nodes.filter(|name| node.is_none_or(|node| node == *name) && is_allowed(class, &world.labels(name)));
-    let places: BTreeSet<StringMap> = nodes.filter_map(|name| place(world, name, &class.provisioner)).collect();
-    if places.is_empty() {
-        let at = node.map_or("any node".into(), |node| format!("node {node}, where the pod is"));
+    let nodes = state.view.csi_nodes.iter().map(|(key, _)| key.name.as_str());
+    let nodes = nodes.filter(|name| node.is_none_or(|node| node == *name) && is_allowed(class, &state.labels(name)));
+    let topologies: BTreeSet<StringMap> =
+        nodes.filter_map(|name| node_segments(state, name, &class.provisioner)).collect();
+    if topologies.is_empty() {
+        let location = node.map_or("any node".into(), |node| format!("node {node}, where the pod is"));
         return Err(format!(
-            "the driver {} is not registered on {at}, or the class does not allow that",
+            "the driver {} is not registered on {location}, or the class does not allow that",
             class.provisioner
         ));
     }
 
     let requisite: Vec<_> =
-        places.into_iter().filter(|segments| !segments.is_empty()).map(|segments| Topology { segments }).collect();
-    let Some(first) = uid.bytes().map(usize::from).sum::<usize>().checked_rem(requisite.len()) else { return Ok(None) };
+        topologies.into_iter().filter(|segments| !segments.is_empty()).map(|segments| Topology { segments }).collect();
+    let uid_hash: usize = uid.bytes().map(usize::from).sum();
+    let Some(first) = uid_hash.checked_rem(requisite.len()) else { return Ok(None) };
     let preferred = [&requisite[first..], &requisite[..first]].concat();
     Ok(Some(TopologyRequirement { requisite, preferred }))
 }
 
-fn place(world: &CsiState<'_>, node: &str, driver: &str) -> Option<StringMap> {
-    let keys = meta::list_at(world.entry(node, driver)?, &["topologyKeys"]);
-    let mut labels = world.labels(node);
+fn node_segments(state: &CsiState<'_>, node: &str, driver: &str) -> Option<StringMap> {
+    let keys = meta::list_at(state.entry(node, driver)?, &["topologyKeys"]);
+    let mut labels = state.labels(node);
     keys.iter().map(|key| labels.remove_entry(key.as_str()?)).collect()
 }
 
@@ -52,12 +54,12 @@ fn is_allowed(class: &StorageClass, labels: &StringMap) -> bool {
 }
 
 /// The PV's node affinity. Null if the volume is accessible everywhere.
-pub fn affinity(places: &[Topology]) -> Value {
-    let term = |place: &Topology| {
+pub fn affinity(topologies: &[Topology]) -> Value {
+    let term = |topology: &Topology| {
         let expressions =
-            place.segments.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
+            topology.segments.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
         json!({"matchExpressions": expressions.collect::<Vec<_>>()})
     };
-    let terms: Vec<_> = places.iter().filter(|place| !place.segments.is_empty()).map(term).collect();
+    let terms: Vec<_> = topologies.iter().filter(|topology| !topology.segments.is_empty()).map(term).collect();
     if terms.is_empty() { Value::Null } else { json!({"required": {"nodeSelectorTerms": terms}}) }
 }

@@ -50,8 +50,8 @@ impl<'a> CsiState<'a> {
     }
 
     /// The candidate nodes, whether or not they are reachable.
-    pub fn nodes(&self, driver: &str, near: Near<'_>) -> Vec<String> {
-        let is_near = |node: &String| match near {
+    pub fn nodes(&self, driver: &str, locality: Near<'_>) -> Vec<String> {
+        let is_preferred = |node: &String| match locality {
             Near::Anywhere => true,
             Near::Node(name) => name == node,
             Near::Volume(volume) => {
@@ -64,14 +64,15 @@ impl<'a> CsiState<'a> {
         let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let mut owners =
             self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
-        let waits = matches!(near, Near::Volume(_)) && owners.any(|owner| &*owner.kind == "DaemonSet");
+        let must_wait = matches!(locality, Near::Volume(_)) && owners.any(|owner| &*owner.kind == "DaemonSet");
 
-        let (near, far): (Vec<_>, Vec<_>) = self.trusted_nodes(driver).into_iter().partition(is_near);
-        if near.is_empty() && !waits { far } else { near }
+        let (preferred_nodes, other_nodes): (Vec<_>, Vec<_>) =
+            self.trusted_nodes(driver).into_iter().partition(is_preferred);
+        if preferred_nodes.is_empty() && !must_wait { other_nodes } else { preferred_nodes }
     }
 
-    pub fn call(&self, driver: &str, near: Near<'_>, secret: Option<Key>, request: Request) -> Call {
-        let mut nodes = self.nodes(driver, near);
+    pub fn call(&self, driver: &str, locality: Near<'_>, secret: Option<Key>, request: Request) -> Call {
+        let mut nodes = self.nodes(driver, locality);
         nodes.retain(|node| self.liveness.stage(node).is_none() && self.entry(node, driver).is_some());
         Call { driver: driver.into(), nodes, secret, request }
     }
