@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Frames buffered in each direction.
-const QUEUE: usize = 32;
+const BUFFERED_FRAMES: usize = 32;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a stream could not be opened.
@@ -52,29 +52,29 @@ pub struct Calls {
     waiting: Mutex<HashMap<String, (String, oneshot::Sender<Frames>)>>,
     /// Distinguishes this process's call IDs from those of other servers and earlier runs.
     incarnation: u64,
-    next: AtomicU64,
+    next_call_number: AtomicU64,
 }
 
 impl Default for Calls {
     fn default() -> Self {
         let incarnation = RandomState::new().build_hasher().finish();
-        Calls { agents: Mutex::default(), waiting: Mutex::default(), incarnation, next: AtomicU64::new(0) }
+        Calls { agents: Mutex::default(), waiting: Mutex::default(), incarnation, next_call_number: AtomicU64::new(0) }
     }
 }
 
 impl Calls {
     /// Registers an agent's call stream, replacing any earlier one of its node.
     pub fn listen(&self, node: &str) -> mpsc::Receiver<Result<pb::Call, tonic::Status>> {
-        let (send, receive) = mpsc::channel(64);
-        self.agents.lock().insert(node.to_owned(), send);
-        receive
+        let (sender, receiver) = mpsc::channel(64);
+        self.agents.lock().insert(node.to_owned(), sender);
+        receiver
     }
 
     /// Requests a stream from a node.
     pub async fn open(&self, node: &str, kind: pb::call::Kind) -> Result<CallStream, CallError> {
         let agent = self.agents.lock().get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
 
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_call_number.fetch_add(1, Ordering::Relaxed);
         let id = format!("{node}/{:x}/{number}", self.incarnation);
         let (caller, opened) = oneshot::channel();
         self.waiting.lock().insert(id.clone(), (node.to_owned(), caller));
@@ -101,8 +101,8 @@ impl Calls {
         }
 
         let (_, caller) = waiting.remove(id)?;
-        let (to_agent, outgoing) = mpsc::channel(QUEUE);
-        let (incoming, from_agent) = mpsc::channel(QUEUE);
+        let (to_agent, outgoing) = mpsc::channel(BUFFERED_FRAMES);
+        let (incoming, from_agent) = mpsc::channel(BUFFERED_FRAMES);
         caller.send((to_agent, from_agent)).ok()?;
         Some((outgoing, incoming))
     }

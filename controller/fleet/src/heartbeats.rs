@@ -29,8 +29,8 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// server.
 const FIRST_BEAT_GRACE: Duration = Duration::from_secs(10);
 
-fn interval_at(nodes: usize) -> Duration {
-    match nodes {
+fn interval_at(node_count: usize) -> Duration {
+    match node_count {
         ..LARGE_CLUSTER_NODES => INTERVAL,
         LARGE_CLUSTER_NODES..HUGE_CLUSTER_NODES => INTERVAL * 2,
         _ => INTERVAL * 3,
@@ -81,7 +81,7 @@ pub enum HeartbeatStatus {
 }
 
 struct Node {
-    last: Instant,
+    last_heartbeat: Instant,
     intervals: VecDeque<Duration>,
     applied: u64,
     stopping: bool,
@@ -98,12 +98,12 @@ pub struct Heartbeats {
     detector: FailureDetector,
     nodes: Mutex<HashMap<String, Node>>,
     /// Nodes that were evaluated before their first heartbeat, with the time of the first evaluation.
-    awaited: Mutex<BTreeMap<String, Instant>>,
+    awaited_nodes: Mutex<BTreeMap<String, Instant>>,
     /// Gaps are measured from here: when this server became leader or resumed after a pause.
     listening_since: Mutex<Instant>,
     applied: watch::Sender<u64>,
     /// When this server started to receive heartbeats.
-    started: Instant,
+    started_at: Instant,
 }
 
 impl Heartbeats {
@@ -113,10 +113,10 @@ impl Heartbeats {
             health: HealthReports::default(),
             detector,
             nodes: Mutex::default(),
-            awaited: Mutex::default(),
+            awaited_nodes: Mutex::default(),
             listening_since: Mutex::new(Instant::now()),
             applied: watch::Sender::new(0),
-            started: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
@@ -131,7 +131,7 @@ impl Heartbeats {
         let node = nodes.entry(name.to_owned()).or_insert_with(|| {
             is_new = true;
             Node {
-                last: now,
+                last_heartbeat: now,
                 intervals: VecDeque::new(),
                 applied: 0,
                 stopping: false,
@@ -140,7 +140,7 @@ impl Heartbeats {
             }
         });
 
-        let interval = now.duration_since(node.last);
+        let interval = now.duration_since(node.last_heartbeat);
         // An outage is not a sample of the normal interval.
         if !is_new && interval < self.detector.silence_max {
             if node.intervals.len() == SAMPLES {
@@ -149,7 +149,7 @@ impl Heartbeats {
             node.intervals.push_back(interval);
         }
 
-        node.last = now;
+        node.last_heartbeat = now;
         node.stopping = stopping;
 
         if applied != node.applied {
@@ -204,9 +204,9 @@ impl Heartbeats {
     }
 
     /// Whether a silence exceeds the node's timeout, which is only computed if it could.
-    fn is_past_limit(&self, node: &Node, silence: Duration, nodes: usize) -> bool {
+    fn is_past_limit(&self, node: &Node, silence: Duration, node_count: usize) -> bool {
         // The samples may predate a growth of the interval.
-        let limit_min = self.detector.silence_min.max(interval_at(nodes) * 2);
+        let limit_min = self.detector.silence_min.max(interval_at(node_count) * 2);
         silence > limit_min && silence > self.detector.limit(node.intervals.iter().copied())
     }
 
@@ -217,14 +217,14 @@ impl Heartbeats {
         let node = nodes.get(name);
 
         let is_restarting = match node {
-            Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
+            Some(node) => node.stopping && now.duration_since(node.last_heartbeat) < RESTART_GRACE,
             None => {
-                let mut awaited = self.awaited.lock();
-                let awaited_since = *awaited.entry(name.to_owned()).or_insert(now);
+                let mut awaited_nodes = self.awaited_nodes.lock();
+                let awaited_since = *awaited_nodes.entry(name.to_owned()).or_insert(now);
                 now.duration_since(awaited_since) < FIRST_BEAT_GRACE
             }
         };
-        let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
+        let silence = now.duration_since(node.map_or(since, |node| node.last_heartbeat.max(since)));
         let is_lost =
             node.map_or(silence > self.detector.silence_max, |node| self.is_past_limit(node, silence, nodes.len()));
         let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
@@ -240,13 +240,12 @@ impl Heartbeats {
 
     /// The lowest revision applied by a live node, or `u64::MAX` if there is none. Lost nodes are ignored, because they
     /// serve no traffic. A node without a first heartbeat counts as 0 until the maximum timeout.
-    pub fn least_applied<'a>(&self, known: impl Iterator<Item = &'a str>, now: Instant) -> u64 {
-        let uptime = now.duration_since(self.started);
+    pub fn least_applied<'a>(&self, node_names: impl Iterator<Item = &'a str>, now: Instant) -> u64 {
+        let uptime = now.duration_since(self.started_at);
         let nodes = self.nodes();
-        let applied = known.filter_map(|name| match nodes.get(name) {
-            Some(node) => {
-                (!self.is_past_limit(node, now.duration_since(node.last), nodes.len())).then_some(node.applied)
-            }
+        let applied = node_names.filter_map(|name| match nodes.get(name) {
+            Some(node) => (!self.is_past_limit(node, now.duration_since(node.last_heartbeat), nodes.len()))
+                .then_some(node.applied),
             None => (uptime <= self.detector.silence_max).then_some(0),
         });
         applied.min().unwrap_or(u64::MAX)
@@ -254,15 +253,15 @@ impl Heartbeats {
 
     /// The time since a node's last heartbeat.
     pub fn silence(&self, name: &str, now: Instant) -> Option<Duration> {
-        self.nodes().get(name).map(|node| now.duration_since(node.last))
+        self.nodes().get(name).map(|node| now.duration_since(node.last_heartbeat))
     }
 
     /// For how long a node's heartbeats have been missing, not counting the time that a restart or a first connection
     /// may take.
     pub fn absence(&self, name: &str, now: Instant) -> Duration {
         let (since, grace) = match self.nodes().get(name) {
-            Some(node) => (node.last, if node.stopping { RESTART_GRACE } else { Duration::ZERO }),
-            None => (self.started, FIRST_BEAT_GRACE),
+            Some(node) => (node.last_heartbeat, if node.stopping { RESTART_GRACE } else { Duration::ZERO }),
+            None => (self.started_at, FIRST_BEAT_GRACE),
         };
         now.duration_since(since).saturating_sub(grace)
     }
@@ -272,13 +271,13 @@ impl Heartbeats {
         let nodes = self.nodes();
         let nodes: BTreeMap<_, _> = nodes.iter().collect();
         let family = |name: &str, help: &str, value: &dyn Fn(&Node) -> f64| {
-            metrics::family(name, help, nodes.iter().map(|(node, known)| (labels(&[("node", node)]), value(known))))
+            metrics::family(name, help, nodes.iter().map(|(node, state)| (labels(&[("node", node)]), value(state))))
         };
 
         let help = "Latest revision that a node's Service rules and DNS reflect.";
         let applied = family("skiff_node_applied_revision", help, &|node| node.applied as f64);
         let silence = family("skiff_node_silence_seconds", "Time since a node's last heartbeat.", &|node| {
-            now.duration_since(node.last).as_millis() as f64 / 1e3
+            now.duration_since(node.last_heartbeat).as_millis() as f64 / 1e3
         });
         applied + &silence
     }
@@ -286,7 +285,7 @@ impl Heartbeats {
     /// Forgets a node that left the cluster.
     pub fn forget(&self, name: &str) {
         self.nodes().remove(name);
-        self.awaited.lock().remove(name);
+        self.awaited_nodes.lock().remove(name);
     }
 }
 

@@ -9,11 +9,11 @@ pub(crate) const WIREGUARD_KEY_BYTES: usize = 128;
 /// Whether a node is healthy, so that failing to reach it points to a problem on the prober.
 pub(crate) fn is_witness(node: &Node) -> bool {
     let conditions = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions().any(|condition| condition.type_ == "Ready" && condition.status == "True")
-        && !skiff_types::suspicion::is_silent(node)
-        && conditions().any(|condition| {
-            condition.type_ == NETWORK_CONDITION && condition.reason.as_deref() == Some(PEERS_REACHABLE)
-        })
+    let is_ready = conditions().any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    let reaches_peers = conditions()
+        .any(|condition| condition.type_ == NETWORK_CONDITION && condition.reason.as_deref() == Some(PEERS_REACHABLE));
+
+    is_ready && reaches_peers && !skiff_types::suspicion::is_silent(node)
 }
 
 #[cfg(test)]

@@ -44,14 +44,14 @@ struct Inner {
 struct PendingChanges {
     batches: Vec<Arc<[Change]>>,
     /// Changes were missed or the view was reset, so a full resync is needed.
-    everything: bool,
+    needs_resync: bool,
 }
 
 /// A view together with exactly the changes that led to it. Returns `None` when the change stream closes.
-async fn moment(
+async fn consistent_snapshot(
     view: &SharedView,
     revision: &mut watch::Receiver<u64>,
-    changed: &mut broadcast::Receiver<Changes>,
+    change_receiver: &mut broadcast::Receiver<Changes>,
     pending: &mut PendingChanges,
 ) -> Option<Arc<View>> {
     loop {
@@ -60,9 +60,9 @@ async fn moment(
         revision.wait_for(|reached| *reached >= snapshot.revision).await.ok()?;
 
         loop {
-            match changed.try_recv() {
+            match change_receiver.try_recv() {
                 Ok(Changes::These(changes)) => pending.batches.push(changes),
-                Ok(Changes::Everything) | Err(TryRecvError::Lagged(_)) => pending.everything = true,
+                Ok(Changes::Everything) | Err(TryRecvError::Lagged(_)) => pending.needs_resync = true,
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Closed) => return None,
             }
@@ -79,24 +79,24 @@ async fn moment(
 struct BroadcastLimiter {
     last_broadcast: Option<Instant>,
     /// A broadcast is pending.
-    waits: bool,
+    is_pending: bool,
     sessions: u32,
 }
 
 impl BroadcastLimiter {
     /// When the next broadcast is allowed.
     fn due(&self, now: Instant) -> Instant {
-        self.last_broadcast.map_or(now, |at| at + BROADCAST_COST_PER_SESSION * self.sessions)
+        self.last_broadcast.map_or(now, |sent_at| sent_at + BROADCAST_COST_PER_SESSION * self.sessions)
     }
 
     /// Whether to broadcast now.
-    fn should_broadcast(&mut self, changed: bool, sessions: usize, now: Instant) -> bool {
+    fn should_broadcast(&mut self, has_changes: bool, sessions: usize, now: Instant) -> bool {
         self.sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
-        self.waits |= changed;
-        let should_broadcast = self.waits && self.due(now) <= now;
+        self.is_pending |= has_changes;
+        let should_broadcast = self.is_pending && self.due(now) <= now;
         if should_broadcast {
             self.last_broadcast = Some(now);
-            self.waits = false;
+            self.is_pending = false;
         }
         should_broadcast
     }
@@ -114,7 +114,7 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let mut nodes = self.publisher.nodes();
         // A node that has reconnected shares the channel with its new session.
-        if nodes.get(&self.node).is_some_and(|open| open.receiver_count() == 1) {
+        if nodes.get(&self.node).is_some_and(|sender| sender.receiver_count() == 1) {
             nodes.remove(&self.node);
         }
     }
@@ -179,17 +179,18 @@ impl Publisher {
         heartbeats: Arc<Heartbeats>,
     ) -> impl Fn(&str) -> bool + Send + Sync + use<> {
         let inner = self.inner.clone();
-        let counted = Mutex::new((0, Instant::now()));
+        let last_scan = Mutex::new((0, Instant::now()));
         move |uid| {
             let offered_at = inner.interest.read().offered_at(uid);
             let Some(offered_at) = offered_at else { return false };
 
-            let (acknowledged, at) = &mut *counted.lock();
-            if *acknowledged < offered_at && at.elapsed() >= ACK_SCAN_INTERVAL {
-                *at = Instant::now();
+            let (acknowledged, scanned_at) = &mut *last_scan.lock();
+            if *acknowledged < offered_at && scanned_at.elapsed() >= ACK_SCAN_INTERVAL {
+                *scanned_at = Instant::now();
                 let view = view.read();
-                let least = heartbeats.least_applied(view.nodes.iter().map(|(key, _)| key.name.as_str()), *at);
-                *acknowledged = least.min(view.revision).max(*acknowledged);
+                let min_applied =
+                    heartbeats.least_applied(view.nodes.iter().map(|(key, _)| key.name.as_str()), *scanned_at);
+                *acknowledged = min_applied.min(view.revision).max(*acknowledged);
             }
             *acknowledged >= offered_at
         }
@@ -203,20 +204,23 @@ impl Publisher {
             return;
         }
 
-        let mut pending = PendingChanges { everything: true, batches: Vec::new() };
+        let mut pending = PendingChanges { needs_resync: true, batches: Vec::new() };
         let mut limiter = BroadcastLimiter::default();
         loop {
             acknowledgements.borrow_and_update();
-            let Some(snapshot) = moment(&view, &mut revision, &mut changes, &mut pending).await else { return };
-            let (woken, waits) = self.apply_changes(&snapshot, &heartbeats, std::mem::take(&mut pending));
-            self.wake(&woken, &mut limiter);
+            let Some(snapshot) = consistent_snapshot(&view, &mut revision, &mut changes, &mut pending).await else {
+                return;
+            };
+            let (wake_sets, awaits_acknowledgements) =
+                self.apply_changes(&snapshot, &heartbeats, std::mem::take(&mut pending));
+            self.wake(&wake_sets, &mut limiter);
             self.inner.revision.send_replace(snapshot.revision);
 
             tokio::select! {
                 changed = revision.changed() => if changed.is_err() { return },
-                _ = acknowledgements.changed(), if waits => {}
-                () = tokio::time::sleep(DRAIN_POLL_INTERVAL), if waits => {}
-                () = tokio::time::sleep_until(limiter.due(Instant::now()).into()), if limiter.waits => {}
+                _ = acknowledgements.changed(), if awaits_acknowledgements => {}
+                () = tokio::time::sleep(DRAIN_POLL_INTERVAL), if awaits_acknowledgements => {}
+                () = tokio::time::sleep_until(limiter.due(Instant::now()).into()), if limiter.is_pending => {}
             }
         }
     }
@@ -225,42 +229,43 @@ impl Publisher {
     fn apply_changes(&self, view: &View, heartbeats: &Heartbeats, pending: PendingChanges) -> (Vec<WakeSet>, bool) {
         let now = Instant::now();
         // This scans all nodes, so it is only computed when a deletion needs it.
-        let least = OnceCell::new();
-        let known = || view.nodes.iter().map(|(key, _)| key.name.as_str());
-        let is_acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
-        let reached = view.revision;
+        let min_applied = OnceCell::new();
+        let node_names = || view.nodes.iter().map(|(key, _)| key.name.as_str());
+        let is_acknowledged =
+            |revision| *min_applied.get_or_init(|| heartbeats.least_applied(node_names(), now)) >= revision;
+        let view_revision = view.revision;
         let context = UpdateContext { view, full: &*self.inner.load_object, now, acknowledged: &is_acknowledged };
 
         let mut interest = self.inner.interest.write();
-        let mut woken = Vec::new();
-        if pending.everything {
-            woken.push(interest.reset(&context, reached));
+        let mut wake_sets = Vec::new();
+        if pending.needs_resync {
+            wake_sets.push(interest.reset(&context, view_revision));
         } else {
             for change in pending.batches.iter().flat_map(|batch| batch.iter()) {
                 // A panic on one object must not block the others.
-                let apply = AssertUnwindSafe(|| interest.apply(&context, [change], reached));
+                let apply = AssertUnwindSafe(|| interest.apply(&context, [change], view_revision));
                 match std::panic::catch_unwind(apply) {
-                    Ok(wake_set) => woken.push(wake_set),
+                    Ok(wake_set) => wake_sets.push(wake_set),
                     Err(_) => {
                         tracing::error!(key = %change.key, "panic while publishing an object to nodes; this is a bug in Skiff, please report it")
                     }
                 }
             }
-            interest.reached(reached);
-            woken.push(interest.recheck_drains(&context));
+            interest.reached(view_revision);
+            wake_sets.push(interest.recheck_drains(&context));
         }
 
-        (woken, interest.is_waiting())
+        (wake_sets, interest.is_waiting())
     }
 
-    fn wake(&self, woken: &[WakeSet], limiter: &mut BroadcastLimiter) {
+    fn wake(&self, wake_sets: &[WakeSet], limiter: &mut BroadcastLimiter) {
         let nodes = self.nodes();
-        if limiter.should_broadcast(woken.iter().any(|set| set.everyone), nodes.len(), Instant::now()) {
+        if limiter.should_broadcast(wake_sets.iter().any(|set| set.everyone), nodes.len(), Instant::now()) {
             self.inner.everyone.send_modify(|generation| *generation += 1);
         }
-        for node in woken.iter().flat_map(|set| &set.nodes) {
-            if let Some(open) = nodes.get(node) {
-                open.send_modify(|generation| *generation += 1);
+        for node in wake_sets.iter().flat_map(|set| &set.nodes) {
+            if let Some(sender) = nodes.get(node) {
+                sender.send_modify(|generation| *generation += 1);
             }
         }
     }

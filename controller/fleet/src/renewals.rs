@@ -18,12 +18,12 @@ struct Term {
     number: u64,
     /// All moves by the previous leader were written before this revision.
     from_revision: u64,
-    nodes: BTreeMap<String, Returning>,
+    nodes: BTreeMap<String, RecoveryState>,
 }
 
 /// A node that was lost in this term.
 #[derive(Clone, Copy)]
-enum Returning {
+enum RecoveryState {
     Lost,
     Reachable,
     /// It may resume once it has applied this revision.
@@ -46,9 +46,9 @@ impl Renewals {
         let Some(term) = term.as_mut() else { return };
         match (is_lost, term.nodes.get_mut(node)) {
             (true, _) => {
-                term.nodes.insert(node.to_owned(), Returning::Lost);
+                term.nodes.insert(node.to_owned(), RecoveryState::Lost);
             }
-            (false, Some(known @ Returning::Lost)) => *known = Returning::Reachable,
+            (false, Some(state @ RecoveryState::Lost)) => *state = RecoveryState::Reachable,
             (false, _) => {}
         }
     }
@@ -60,14 +60,14 @@ impl Renewals {
     pub fn renew(&self, node: &str, number: u64, is_marked: bool, revision: u64) -> Option<u64> {
         let mut term = self.term();
         let term = term.as_mut().filter(|term| term.number == number)?;
-        let Some(known) = term.nodes.get_mut(node) else { return Some(term.from_revision) };
+        let Some(state) = term.nodes.get_mut(node) else { return Some(term.from_revision) };
 
-        if matches!(known, Returning::Reachable) && (!is_marked || bug!("leave_while_marked")) {
-            *known = Returning::Back(revision);
+        if matches!(state, RecoveryState::Reachable) && (!is_marked || bug!("leave_while_marked")) {
+            *state = RecoveryState::Back(revision);
         }
-        match known {
-            Returning::Back(revision) => Some(*revision),
-            Returning::Lost | Returning::Reachable => None,
+        match state {
+            RecoveryState::Back(revision) => Some(*revision),
+            RecoveryState::Lost | RecoveryState::Reachable => None,
         }
     }
 }

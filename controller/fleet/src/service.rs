@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Messages buffered for a slow agent.
-const QUEUE: usize = 64;
+const BUFFERED_MESSAGES: usize = 64;
 /// Interval of image pull progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -47,7 +47,7 @@ pub struct FleetService {
     pub renew_lease: RenewLease,
 }
 
-type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
     let name = request.extensions().get::<NodeName>();
@@ -77,11 +77,11 @@ impl From<NodeApiError> for Status {
 #[tonic::async_trait]
 impl Fleet for FleetService {
     type SessionStream = ReceiverStream<Result<pb::ToAgent, Status>>;
-    type HeartbeatStream = Out<pb::BeatAnswer>;
+    type HeartbeatStream = ResponseStream<pb::BeatAnswer>;
     type CallsStream = ReceiverStream<Result<pb::Call, Status>>;
-    type AttachStream = Out<pb::Frame>;
+    type AttachStream = ResponseStream<pb::Frame>;
     type PullImageStream = ReceiverStream<Result<pb::PullProgress, Status>>;
-    type ImageStream = Out<pb::ImageChunk>;
+    type ImageStream = ResponseStream<pb::ImageChunk>;
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinAnswer>, Status> {
         Ok(Response::new(self.sessions.api.join(request.into_inner()).await?))
@@ -92,19 +92,19 @@ impl Fleet for FleetService {
         request: Request<Streaming<pb::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = node_of(&request)?;
-        let (send, receive) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
         let service = self.clone();
         let from_agent = request.into_inner();
 
         tokio::spawn(async move {
             if let Err(status) =
-                session::run(service.sessions, &service.beats, node.clone(), from_agent, send.clone()).await
+                session::run(service.sessions, &service.beats, node.clone(), from_agent, sender.clone()).await
             {
                 tracing::debug!(node, "session ended: {}", status.message());
-                let _ = send.send(Err(status)).await;
+                let _ = sender.send(Err(status)).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(receive)))
+        Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
     async fn heartbeat(
@@ -112,63 +112,63 @@ impl Fleet for FleetService {
         request: Request<Streaming<pb::Beat>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let node = node_of(&request)?;
-        let beats = self.beats.clone();
+        let heartbeats = self.beats.clone();
         let usage_reports = self.usage_reports.clone();
         let mut stream = request.into_inner();
         let traffic = self.traffic.clone();
         let mut cursor = Cursor::default();
-        let (send, receive) = mpsc::channel(4);
+        let (sender, receiver) = mpsc::channel(4);
         let api = self.sessions.api.clone();
 
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
-        let renewing = renew(self.clone(), node.clone(), requested, send.clone());
+        let renewal_task = renew(self.clone(), node.clone(), requested, sender.clone());
 
         tokio::spawn(async move {
-            let mut renewing = Some(renewing);
+            let mut renewal_task = Some(renewal_task);
             let mut interval = INTERVAL;
             let mut is_prober = false;
             while let Ok(Some(beat)) = stream.message().await {
-                beats.record(&node, beat.applied, beat.shutting_down, Instant::now());
+                heartbeats.record(&node, beat.applied, beat.shutting_down, Instant::now());
                 if beat.can_probe && !is_prober {
                     is_prober = true;
-                    beats.probes.add_prober(&node, &send);
+                    heartbeats.probes.add_prober(&node, &sender);
                 }
                 for target in &beat.reached {
-                    beats.probes.record(target, Instant::now());
+                    heartbeats.probes.record(target, Instant::now());
                 }
-                beats.set_trust_state(&node, beat.stance);
-                beats.set_needs_lease(&node, beat.holds);
+                heartbeats.set_trust_state(&node, beat.stance);
+                heartbeats.set_needs_lease(&node, beat.holds);
                 api.record_instance(&node, &beat.instance);
 
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
                 }
                 if !beat.health_json.is_empty() {
-                    beats.health.record(&node, &beat.health_json);
+                    heartbeats.health.record(&node, &beat.health_json);
                 }
                 if let Some(responses) = beat.responses {
                     traffic.record(&mut cursor, responses, Timestamp::now().as_millisecond());
                 }
 
                 if beat.holds {
-                    if let Some(renewing) = renewing.take() {
-                        tokio::spawn(renewing);
+                    if let Some(renewal_task) = renewal_task.take() {
+                        tokio::spawn(renewal_task);
                     }
                     renewal_requests.send_replace(beat.sequence);
                 }
 
-                let wanted = beats.interval();
+                let current_interval = heartbeats.interval();
                 // A slow reader gets the new interval later, and never delays heartbeats.
-                if wanted != interval && send.try_send(Ok(heartbeat_response(&beats, 0, 0))).is_ok() {
-                    interval = wanted;
+                if current_interval != interval && sender.try_send(Ok(heartbeat_response(&heartbeats, 0, 0))).is_ok() {
+                    interval = current_interval;
                 }
-                if send.is_closed() {
+                if sender.is_closed() {
                     return;
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn witnesses(&self, request: Request<pb::NodeNames>) -> Result<Response<pb::NodeNames>, Status> {
@@ -190,20 +190,22 @@ impl Fleet for FleetService {
     async fn attach(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::AttachStream>, Status> {
         let node = node_of(&request)?;
         let mut stream = request.into_inner();
-        let first = stream
+        let first_frame = stream
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the stream closed before its first frame"))?;
 
-        let (mut outgoing, incoming) =
-            self.calls.opened(&node, &first.id).ok_or_else(|| Status::not_found("no pending call with this ID"))?;
+        let (mut outgoing, incoming) = self
+            .calls
+            .opened(&node, &first_frame.id)
+            .ok_or_else(|| Status::not_found("no pending call with this ID"))?;
 
         tokio::spawn(async move {
-            if !first.data.is_empty() && incoming.send(first).await.is_err() {
+            if !first_frame.data.is_empty() && incoming.send(first_frame).await.is_err() {
                 return;
             }
             // Also stop when the caller is gone and the agent is idle. Dropping the stream notifies the agent.
-            let gone = incoming.clone();
+            let caller = incoming.clone();
             let copy = async {
                 while let Ok(Some(frame)) = stream.message().await {
                     if incoming.send(frame).await.is_err() {
@@ -211,11 +213,11 @@ impl Fleet for FleetService {
                     }
                 }
             };
-            tokio::select! { () = copy => {}, () = gone.closed() => {} }
+            tokio::select! { () = copy => {}, () = caller.closed() => {} }
         });
 
-        let out = async_stream(move |cx| outgoing.poll_recv(cx).map(|frame| frame.map(Ok)));
-        Ok(Response::new(Box::pin(out)))
+        let responses = async_stream(move |cx| outgoing.poll_recv(cx).map(|frame| frame.map(Ok)));
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn image(&self, request: Request<pb::ImageRequest>) -> Result<Response<Self::ImageStream>, Status> {
@@ -223,26 +225,26 @@ impl Fleet for FleetService {
             node_of(&request)?;
         }
         let mut chunks = self.sessions.api.image(request.into_inner()).await?;
-        let out = async_stream(move |cx| chunks.poll_recv(cx).map(|chunk| chunk.map(Ok)));
-        Ok(Response::new(Box::pin(out)))
+        let responses = async_stream(move |cx| chunks.poll_recv(cx).map(|chunk| chunk.map(Ok)));
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn put_image(&self, request: Request<Streaming<pb::ImageChunk>>) -> Result<Response<pb::ImageList>, Status> {
         require_admin(&request)?;
         let mut stream = request.into_inner();
-        let (send, receive) = mpsc::channel(8);
-        let work = self.sessions.api.put_image(receive);
+        let (sender, receiver) = mpsc::channel(8);
+        let import = self.sessions.api.put_image(receiver);
 
         let read = async move {
             while let Some(chunk) = stream.message().await? {
-                if send.send(chunk).await.is_err() {
+                if sender.send(chunk).await.is_err() {
                     break;
                 }
             }
             Ok::<_, Status>(())
         };
 
-        let (read, images) = futures_util::future::join(read, work).await;
+        let (read, images) = futures_util::future::join(read, import).await;
         read?;
         Ok(Response::new(pb::ImageList { images: images? }))
     }
@@ -258,22 +260,23 @@ impl Fleet for FleetService {
     async fn pull_image(&self, request: Request<pb::PullRequest>) -> Result<Response<Self::PullImageStream>, Status> {
         require_admin(&request)?;
         let (progress_sender, progress) = watch::channel(pb::PullProgress::default());
-        let (send, receive) = mpsc::channel(1);
+        let (sender, receiver) = mpsc::channel(1);
         let mut pull = self.sessions.api.pull_image(request.into_inner(), progress_sender);
 
         tokio::spawn(async move {
             let pulled = loop {
                 tokio::select! {
                     pulled = &mut pull => break pulled,
-                    () = send.closed() => return,
+                    () = sender.closed() => return,
                     // A slow reader misses some updates and does not block the pull.
-                    () = tokio::time::sleep(PROGRESS_INTERVAL) => drop(send.try_send(Ok(progress.borrow().clone()))),
+                    () = tokio::time::sleep(PROGRESS_INTERVAL) => drop(sender.try_send(Ok(progress.borrow().clone()))),
                 }
             };
-            let last = pulled.map(|image| pb::PullProgress { image: Some(image), ..progress.borrow().clone() });
-            let _ = send.send(last.map_err(Status::from)).await;
+            let final_progress =
+                pulled.map(|image| pb::PullProgress { image: Some(image), ..progress.borrow().clone() });
+            let _ = sender.send(final_progress.map_err(Status::from)).await;
         });
-        Ok(Response::new(ReceiverStream::new(receive)))
+        Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
     async fn remove_image(&self, request: Request<pb::ImageRequest>) -> Result<Response<pb::ImageRecord>, Status> {
@@ -309,8 +312,8 @@ impl Fleet for FleetService {
     }
 }
 
-fn heartbeat_response(beats: &Heartbeats, renewed: u64, revision: u64) -> pb::BeatAnswer {
-    let every_ms = u32::try_from(beats.interval().as_millis()).unwrap_or(u32::MAX);
+fn heartbeat_response(heartbeats: &Heartbeats, renewed: u64, revision: u64) -> pb::BeatAnswer {
+    let every_ms = u32::try_from(heartbeats.interval().as_millis()).unwrap_or(u32::MAX);
     pb::BeatAnswer { every_ms, renewed, revision, ..Default::default() }
 }
 
@@ -319,12 +322,12 @@ async fn renew(
     service: FleetService,
     node: String,
     mut requested: watch::Receiver<u64>,
-    send: mpsc::Sender<Result<pb::BeatAnswer, Status>>,
+    sender: mpsc::Sender<Result<pb::BeatAnswer, Status>>,
 ) {
     while requested.changed().await.is_ok() {
         let sequence = *requested.borrow_and_update();
         if let Some(revision) = (service.renew_lease)(node.clone()).await
-            && send.send(Ok(heartbeat_response(&service.beats, sequence, revision))).await.is_err()
+            && sender.send(Ok(heartbeat_response(&service.beats, sequence, revision))).await.is_err()
         {
             return;
         }

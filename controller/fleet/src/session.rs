@@ -26,11 +26,11 @@ const SLOW_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a new node waits for its pod CIDR.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most reports of one node that are applied concurrently.
-const REPORTS_AT_ONCE: usize = 64;
+const CONCURRENT_REPORTS_MAX: usize = 64;
 
 type ToAgent = mpsc::Sender<Result<pb::ToAgent, Status>>;
 
-fn stopping<E>(_: E) -> Status {
+fn server_stopping<E>(_: E) -> Status {
     Status::unavailable("this server is stopping")
 }
 
@@ -69,7 +69,7 @@ pub async fn run(
     }
 
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
-    let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
+    let (pod_cidr, seen_at) = wait_for_pod_cidr(&sessions.view, &node).await?;
     catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
 
     let is_chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
@@ -88,7 +88,7 @@ pub async fn run(
 
 /// Waits until the leader assigns the node's pod CIDRs. Returns them comma-separated, with the revision at which they
 /// were seen.
-async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> {
+async fn wait_for_pod_cidr(view: &SharedView, node: &str) -> Result<(String, u64), Status> {
     let mut revision = view.revision.clone();
     let key = Key::new("", node);
     let assigned = || {
@@ -104,23 +104,24 @@ async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> 
             if let Some(assigned) = assigned() {
                 return Ok(assigned);
             }
-            revision.changed().await.map_err(stopping)?;
+            revision.changed().await.map_err(server_stopping)?;
         }
     };
-    let late = |_| Status::unavailable("no pod CIDR was assigned within 15 s; check that the cluster has a leader");
-    tokio::time::timeout(POD_CIDR_TIMEOUT, wait).await.map_err(late)?
+    let timeout_error =
+        |_| Status::unavailable("no pod CIDR was assigned within 15 s; check that the cluster has a leader");
+    tokio::time::timeout(POD_CIDR_TIMEOUT, wait).await.map_err(timeout_error)?
 }
 
 /// Waits until this server reaches the node's revision. A node from another server may be ahead, and must not be sent
 /// older state.
-async fn catch_up(fleet_publisher: &Publisher, known: u64) -> Result<(), Status> {
+async fn catch_up(fleet_publisher: &Publisher, node_revision: u64) -> Result<(), Status> {
     let mut revision = fleet_publisher.revision();
-    match tokio::time::timeout(CATCH_UP_TIMEOUT, revision.wait_for(|now| *now >= known)).await {
+    match tokio::time::timeout(CATCH_UP_TIMEOUT, revision.wait_for(|current| *current >= node_revision)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(ended)) => Err(stopping(ended)),
+        Ok(Err(error)) => Err(server_stopping(error)),
         // Another server may be further ahead. If all respond like this (after a restore), the node resyncs from
         // scratch.
-        Err(_) => Err(Status::out_of_range(format!("this server has not caught up with revision {known} yet"))),
+        Err(_) => Err(Status::out_of_range(format!("this server has not caught up with revision {node_revision} yet"))),
     }
 }
 
@@ -138,7 +139,7 @@ async fn send_updates(
     mut welcomes: watch::Receiver<Welcome>,
     node: &str,
     pod_cidr: &str,
-    chunked: bool,
+    is_chunked: bool,
     to_agent: &ToAgent,
 ) -> Result<(), Status> {
     let mut subscription = fleet_publisher.subscribe(node);
@@ -146,11 +147,11 @@ async fn send_updates(
     let mut is_welcomed = false;
     let mut sent_revision = 0;
     let mut sent_at = Instant::now();
-    let mut reached = fleet_publisher.revision();
+    let mut published_revision = fleet_publisher.revision();
 
     loop {
         subscription.mark_seen();
-        if !is_welcomed || welcomes.has_changed().map_err(stopping)? {
+        if !is_welcomed || welcomes.has_changed().map_err(server_stopping)? {
             is_welcomed = true;
             let message = welcome(pod_cidr, &welcomes.borrow_and_update());
             send(to_agent, pb::to_agent::Message::Welcome(message)).await?;
@@ -161,29 +162,28 @@ async fn send_updates(
             Err(NoUpdate::Removed) => return Err(Status::unauthenticated(removed(node))),
             // The pod's next version follows, but may wake no session.
             Err(NoUpdate::Outdated) => match tokio::time::timeout(PROGRESS_INTERVAL, subscription.changed()).await {
-                Ok(false) => return Err(stopping(())),
+                Ok(false) => return Err(server_stopping(())),
                 Ok(true) | Err(_) => continue,
             },
         };
         mark = Some(update.mark);
 
-        if update.full
-            || !update.objects.is_empty()
-            || update.revision > sent_revision && sent_at.elapsed() >= PROGRESS_INTERVAL
-        {
+        let is_progress_due = update.revision > sent_revision && sent_at.elapsed() >= PROGRESS_INTERVAL;
+        if update.full || !update.objects.is_empty() || is_progress_due {
             sent_revision = update.revision;
             sent_at = Instant::now();
-            for message in object_updates::messages(update.revision, &update.objects, update.full, chunked) {
+            for message in object_updates::messages(update.revision, &update.objects, update.full, is_chunked) {
                 send(to_agent, pb::to_agent::Message::Objects(message)).await?;
             }
         }
 
-        let progress = progress_due(&mut reached, sent_revision, sent_at, || heartbeats.allows_slow_progress(node));
+        let progress =
+            progress_due(&mut published_revision, sent_revision, sent_at, || heartbeats.allows_slow_progress(node));
         tokio::select! {
-            is_open = subscription.changed() => if !is_open { return Err(stopping(())) },
-            further = progress => if !further { return Err(stopping(())) },
+            is_open = subscription.changed() => if !is_open { return Err(server_stopping(())) },
+            is_running = progress => if !is_running { return Err(server_stopping(())) },
             changed = welcomes.changed() => {
-                changed.map_err(stopping)?;
+                changed.map_err(server_stopping)?;
                 // Not sent yet.
                 welcomes.mark_changed();
             }
@@ -194,7 +194,7 @@ async fn send_updates(
 /// Waits until the revision has advanced and the progress interval has passed. Returns false when the server stops.
 /// Cancel safe.
 async fn progress_due(
-    reached: &mut watch::Receiver<u64>,
+    published_revision: &mut watch::Receiver<u64>,
     sent_revision: u64,
     sent_at: Instant,
     is_slow: impl FnOnce() -> bool,
@@ -205,7 +205,7 @@ async fn progress_due(
         tokio::time::sleep_until((sent_at + SLOW_PROGRESS_INTERVAL).into()).await;
     }
 
-    reached.wait_for(|now| *now > sent_revision).await.is_ok()
+    published_revision.wait_for(|current| *current > sent_revision).await.is_ok()
 }
 
 /// Applies the agent's reports. Those of different pods that have arrived together are written concurrently, so that
@@ -216,7 +216,7 @@ async fn receive_reports(
     from_agent: Streaming<pb::FromAgent>,
     to_agent: &ToAgent,
 ) -> Result<(), Status> {
-    let mut batches = from_agent.ready_chunks(REPORTS_AT_ONCE);
+    let mut batches = from_agent.ready_chunks(CONCURRENT_REPORTS_MAX);
     while let Some(batch) = batches.next().await {
         // What arrived before the stream failed still counts.
         let failure = batch.iter().find_map(|report| report.as_ref().err().cloned());

@@ -41,24 +41,24 @@ impl Traffic {
 
     /// Spreads the responses since the stream's previous sample evenly over the interval between the two.
     pub fn record(&self, cursor: &mut Cursor, sample: pb::Responses, now_ms: i64) {
-        let Some((before, before_ms)) = cursor.0 else {
+        let Some((previous, previous_ms)) = cursor.0 else {
             cursor.0 = Some((sample, now_ms));
             return;
         };
-        let interval_ms = i64::try_from(sample.at_ms.saturating_sub(before.at_ms)).unwrap_or(i64::MAX);
+        let interval_ms = i64::try_from(sample.at_ms.saturating_sub(previous.at_ms)).unwrap_or(i64::MAX);
         if interval_ms == 0 {
             return;
         }
 
         // Intervals follow each other without gaps or overlaps, although heartbeats carry them with varying delays.
         let to_ms =
-            Some(before_ms.saturating_add(interval_ms)).filter(|ms| (now_ms - DELAY_MAX_MS..now_ms).contains(ms));
+            Some(previous_ms.saturating_add(interval_ms)).filter(|ms| (now_ms - DELAY_MAX_MS..now_ms).contains(ms));
         let to_ms = to_ms.unwrap_or(now_ms);
         cursor.0 = Some((sample, to_ms));
 
         // A new data plane process counts from zero.
-        let before = if sample.total < before.total { pb::Responses::default() } else { before };
-        let counts = [sample.total - before.total, sample.errors.saturating_sub(before.errors)];
+        let previous = if sample.total < previous.total { pb::Responses::default() } else { previous };
+        let counts = [sample.total - previous.total, sample.errors.saturating_sub(previous.errors)];
         if counts[0] == 0 || interval_ms > INTERVAL_MAX_MS {
             return;
         }

@@ -23,9 +23,9 @@ pub struct ObjectCache {
     marks: BTreeMap<CacheKey, Mark>,
     /// Objects by mark, so that thousands of readers can fetch changes cheaply.
     objects: BTreeMap<Mark, Arc<Encoded>>,
-    gone: VecDeque<(Mark, Arc<Encoded>)>,
+    tombstones: VecDeque<(Mark, Arc<Encoded>)>,
     /// Tombstones up to this mark were dropped.
-    forgotten: Mark,
+    compacted_mark: Mark,
     tombstones_max: usize,
 }
 
@@ -34,8 +34,8 @@ impl Default for ObjectCache {
         ObjectCache {
             marks: BTreeMap::new(),
             objects: BTreeMap::new(),
-            gone: VecDeque::new(),
-            forgotten: 0,
+            tombstones: VecDeque::new(),
+            compacted_mark: 0,
             tombstones_max: TOMBSTONES_MAX,
         }
     }
@@ -49,7 +49,7 @@ impl ObjectCache {
 
     /// An empty cache. Readers before `mark` need a full snapshot.
     pub fn starting_at(mark: Mark) -> ObjectCache {
-        ObjectCache { forgotten: mark, ..ObjectCache::default() }
+        ObjectCache { compacted_mark: mark, ..ObjectCache::default() }
     }
 
     /// Sets the number of tombstones.
@@ -83,23 +83,28 @@ impl ObjectCache {
     }
 
     fn add_tombstone(&mut self, mark: Mark, object: &Object) {
-        let end = Object { json: Default::default(), revision: 0, ..object.clone() };
-        self.gone.push_back((mark, Arc::new(end.into())));
-        if self.gone.len() > self.tombstones_max
-            && let Some((mark, _)) = self.gone.pop_front()
+        let tombstone = Object { json: Default::default(), revision: 0, ..object.clone() };
+        self.tombstones.push_back((mark, Arc::new(tombstone.into())));
+        if self.tombstones.len() > self.tombstones_max
+            && let Some((mark, _)) = self.tombstones.pop_front()
         {
-            self.forgotten = mark;
+            self.compacted_mark = mark;
         }
     }
 
     /// All changes after a mark, with deletions first because a key may be reused. Returns `None` if the mark is too
     /// old.
     pub fn since(&self, mark: Mark) -> Option<Vec<Arc<Encoded>>> {
-        if mark < self.forgotten {
+        if mark < self.compacted_mark {
             return None;
         }
-        let gone = self.gone.iter().rev().take_while(|(at, _)| *at > mark).map(|(_, object)| object.clone());
-        let mut changes: Vec<_> = gone.collect();
+        let deletions = self
+            .tombstones
+            .iter()
+            .rev()
+            .take_while(|(deleted_at, _)| *deleted_at > mark)
+            .map(|(_, object)| object.clone());
+        let mut changes: Vec<_> = deletions.collect();
         changes.reverse();
         let changed = self.objects.range(mark + 1..).map(|(_, object)| object.clone());
         changes.extend(changed);
@@ -171,6 +176,6 @@ mod tests {
         }
         assert_eq!(changes(&cache, 1), None);
         assert_eq!(changes(&cache, mark - 1).as_deref(), Some("-a"));
-        assert_eq!(cache.gone.len(), TOMBSTONES_MAX);
+        assert_eq!(cache.tombstones.len(), TOMBSTONES_MAX);
     }
 }

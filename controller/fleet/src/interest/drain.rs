@@ -17,7 +17,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Endpoint state and withheld deletions, by pod UID.
 #[derive(Default)]
 pub struct Drains {
-    served: HashMap<String, EndpointState>,
+    endpoint_states: HashMap<String, EndpointState>,
     /// The pod UIDs in each slice.
     slices: HashMap<Key, Vec<String>>,
     /// Existing pods. Others are forgotten once no slice lists them.
@@ -32,13 +32,13 @@ struct EndpointState {
     slices: BTreeMap<Key, bool>,
     /// The revision since which no slice offers it.
     withdrawn_at: u64,
-    /// The first since which one does.
+    /// The revision since which a slice offers it.
     offered_at: Option<u64>,
 }
 
 impl EndpointState {
     fn is_offered(&self) -> bool {
-        self.slices.values().any(|offered| *offered)
+        self.slices.values().any(|is_offered| *is_offered)
     }
 }
 
@@ -46,7 +46,7 @@ struct Waiting {
     key: Key,
     since: Instant,
     /// The wait timed out, and the deletion was sent.
-    timed_out: bool,
+    has_timed_out: bool,
 }
 
 impl Drains {
@@ -56,18 +56,18 @@ impl Drains {
         for endpoint in slice.into_iter().flat_map(|slice| slice.endpoints.iter().flatten()) {
             let Some(uid) = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone()) else { continue };
             // With `publishNotReadyAddresses`, a terminating pod stays `ready`.
-            let offered = endpoint.conditions.as_ref();
-            let is_offered = offered
+            let conditions = endpoint.conditions.as_ref();
+            let is_offered = conditions
                 .is_none_or(|conditions| conditions.ready != Some(false) && conditions.terminating != Some(true));
             *offers.entry(uid).or_default() |= is_offered;
         }
 
-        let before = self.slices.remove(key).unwrap_or_default();
-        for uid in before.into_iter().filter(|uid| !offers.contains_key(uid)) {
+        let previous_uids = self.slices.remove(key).unwrap_or_default();
+        for uid in previous_uids.into_iter().filter(|uid| !offers.contains_key(uid)) {
             self.change(&uid, key, None, revision);
         }
-        for (uid, offered) in &offers {
-            self.change(uid, key, Some(*offered), revision);
+        for (uid, is_offered) in &offers {
+            self.change(uid, key, Some(*is_offered), revision);
         }
 
         if slice.is_some() {
@@ -76,27 +76,27 @@ impl Drains {
     }
 
     /// Records whether a slice offers a pod, only lists it, or (`None`) dropped it.
-    fn change(&mut self, uid: &str, slice: &Key, offered: Option<bool>, revision: u64) {
-        let served = self.served.entry(uid.to_owned()).or_default();
+    fn change(&mut self, uid: &str, slice: &Key, is_offered: Option<bool>, revision: u64) {
+        let state = self.endpoint_states.entry(uid.to_owned()).or_default();
         // An unknown pod may have been offered until now.
-        let was_offered = served.slices.is_empty() || served.is_offered();
-        match offered {
-            Some(offered) => served.slices.insert(slice.clone(), offered),
-            None => served.slices.remove(slice),
+        let was_offered = state.slices.is_empty() || state.is_offered();
+        match is_offered {
+            Some(is_offered) => state.slices.insert(slice.clone(), is_offered),
+            None => state.slices.remove(slice),
         };
 
-        if was_offered && !served.is_offered() {
-            served.withdrawn_at = revision;
+        if was_offered && !state.is_offered() {
+            state.withdrawn_at = revision;
         }
-        served.offered_at = served.is_offered().then(|| served.offered_at.unwrap_or(revision));
-        if served.slices.is_empty() && !self.existing.contains(uid) {
-            self.served.remove(uid);
+        state.offered_at = state.is_offered().then(|| state.offered_at.unwrap_or(revision));
+        if state.slices.is_empty() && !self.existing.contains(uid) {
+            self.endpoint_states.remove(uid);
         }
     }
 
     /// The revision since which a pod is offered, if it is.
     pub fn offered_at(&self, uid: &str) -> Option<u64> {
-        self.served.get(uid)?.offered_at
+        self.endpoint_states.get(uid)?.offered_at
     }
 
     /// Records that a pod exists.
@@ -106,28 +106,29 @@ impl Drains {
 
     /// Whether to withhold this running pod's deletion. `acknowledged` returns whether every live node has applied a
     /// revision.
-    pub fn holds(&mut self, key: &Key, pod: &Pod, now: Instant, acknowledged: impl Fn(u64) -> bool) -> bool {
+    pub fn holds(&mut self, key: &Key, pod: &Pod, now: Instant, is_acknowledged: impl Fn(u64) -> bool) -> bool {
         let uid = pod.identity.uid.as_str();
         let is_immediate = pod.deletion_grace_seconds == Some(0);
-        let (offered, withdrawn_at) =
-            self.served.get(uid).map_or((false, 0), |served| (served.is_offered(), served.withdrawn_at));
-        if is_immediate || !offered && (withdrawn_at == 0 || acknowledged(withdrawn_at)) {
+        let (is_offered, withdrawn_at) =
+            self.endpoint_states.get(uid).map_or((false, 0), |state| (state.is_offered(), state.withdrawn_at));
+        let is_drained = || !is_offered && (withdrawn_at == 0 || is_acknowledged(withdrawn_at));
+        if is_immediate || is_drained() {
             self.waiting.remove(uid);
             return false;
         }
 
-        let fresh = || Waiting { key: key.clone(), since: now, timed_out: false };
-        let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(fresh);
-        if !waiting.timed_out && now.duration_since(waiting.since) > WAIT_MAX {
-            waiting.timed_out = true;
-            let reason = if offered {
+        let new_entry = || Waiting { key: key.clone(), since: now, has_timed_out: false };
+        let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(new_entry);
+        if !waiting.has_timed_out && now.duration_since(waiting.since) > WAIT_MAX {
+            waiting.has_timed_out = true;
+            let reason = if is_offered {
                 "an EndpointSlice still offers this pod"
             } else {
                 "a live node has not acknowledged this pod's removal from its endpoints"
             };
             tracing::warn!(pod = %key, "{reason}, {} s after its deletion; stopping it anyway", WAIT_MAX.as_secs());
         }
-        !waiting.timed_out
+        !waiting.has_timed_out
     }
 
     /// Stops withholding the deletion of a pod that has exited.
@@ -139,19 +140,19 @@ impl Drains {
     pub fn gone(&mut self, uid: &str) {
         self.waiting.remove(uid);
         self.existing.remove(uid);
-        if self.served.get(uid).is_some_and(|served| served.slices.is_empty()) {
-            self.served.remove(uid);
+        if self.endpoint_states.get(uid).is_some_and(|state| state.slices.is_empty()) {
+            self.endpoint_states.remove(uid);
         }
     }
 
     /// The pods whose deletion waits for acknowledgements.
     pub fn waiting(&self) -> Vec<Key> {
-        let held = self.waiting.values().filter(|waiting| !waiting.timed_out);
-        held.map(|waiting| waiting.key.clone()).collect()
+        let withheld = self.waiting.values().filter(|waiting| !waiting.has_timed_out);
+        withheld.map(|waiting| waiting.key.clone()).collect()
     }
 
     pub fn is_waiting(&self) -> bool {
-        self.waiting.values().any(|waiting| !waiting.timed_out)
+        self.waiting.values().any(|waiting| !waiting.has_timed_out)
     }
 }
 
@@ -239,7 +240,7 @@ mod tests {
         drains.slice(&key, Some(&slice), 2);
         drains.slice(&key, None, 3);
         let nothing = |drains: &Drains| {
-            drains.served.is_empty()
+            drains.endpoint_states.is_empty()
                 && drains.slices.is_empty()
                 && drains.waiting.is_empty()
                 && drains.existing.is_empty()

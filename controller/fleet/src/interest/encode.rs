@@ -17,10 +17,14 @@ use std::sync::Arc;
 /// The annotation with the hash of a node's key, by which nodes authenticate each other.
 const KEY_HASH: &str = "skiff.dev/node-key-hash";
 
-/// A full object, without managedFields and the metadata fields in `but`.
-pub fn full_object(resource: &'static str, identity: &Identity, json: &[u8], but: &[&str]) -> Arc<Encoded> {
+/// A full object, without managedFields and the metadata fields in `omitted`.
+pub fn full_object(resource: &'static str, identity: &Identity, json: &[u8], omitted: &[&str]) -> Arc<Encoded> {
     // Stored values are always objects.
-    encoded(resource, identity, without_metadata_fields(json, &[&["managedFields"], but].concat()).unwrap_or_default())
+    encoded(
+        resource,
+        identity,
+        without_metadata_fields(json, &[&["managedFields"], omitted].concat()).unwrap_or_default(),
+    )
 }
 
 /// The JSON of a [`placeholder`]. An empty one would be a deletion.
@@ -74,36 +78,36 @@ pub fn reads(pod: &[u8]) -> PodReferences {
 /// Returns `None` until the node has addresses, since each broadcast is costly in a large cluster.
 pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
-    let mut part = json!({
+    let mut summary = json!({
         "metadata": {"name": identity.key.name},
         "spec": {"podCIDR": node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref())},
         "status": {"addresses": addresses},
     });
 
     if let Some(cidrs) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|cidrs| cidrs.len() > 1) {
-        part["spec"]["podCIDRs"] = json!(cidrs);
+        summary["spec"]["podCIDRs"] = json!(cidrs);
     }
     if let Some(hash) = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(KEY_HASH)) {
-        part["metadata"]["annotations"] = json!({KEY_HASH: hash});
+        summary["metadata"]["annotations"] = json!({KEY_HASH: hash});
     }
     let key = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(WIREGUARD_KEY));
     if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
-        part["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
+        summary["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
     }
 
     // Peers do not read the UID, which would be a tenth of the node table.
     let identity = Identity { uid: String::new(), ..identity.clone() };
-    Some(encoded("nodes", &identity, part.to_string().into()))
+    Some(encoded("nodes", &identity, summary.to_string().into()))
 }
 
 /// The parts of an Ingress that are needed to serve it. Its status is omitted, because it changes with the nodes.
 pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> Arc<Encoded> {
-    let meta = &ingress.metadata;
+    let metadata = &ingress.metadata;
     let mut spec = ingress.spec.clone();
-    let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    let annotations = metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
     let is_restricted = Restriction::find(annotations).is_some() || settings.denial.is_some();
 
-    let mut annotations = meta.annotations.clone();
+    let mut annotations = metadata.annotations.clone();
     if let Some(annotations) = &mut annotations {
         annotations.remove(FULL_SPEC);
     }
@@ -127,14 +131,14 @@ pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> A
         }
     }
 
-    let part = json!({
+    let object = json!({
         "metadata": {
             "name": identity.key.name, "namespace": identity.key.namespace,
-            "creationTimestamp": meta.creation_timestamp, "annotations": annotations,
+            "creationTimestamp": metadata.creation_timestamp, "annotations": annotations,
         },
         "spec": spec,
     });
-    encoded("ingresses", identity, part.to_string().into())
+    encoded("ingresses", identity, object.to_string().into())
 }
 
 /// Wraps JSON with an object's identity.

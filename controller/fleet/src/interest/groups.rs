@@ -56,17 +56,17 @@ pub fn group_key(selection: &Selection) -> Key {
 
 impl Groups {
     /// Adds a policy's use of a group on a node. Returns true for the first.
-    pub fn join(&mut self, view: &View, node: &str, at: &Key, selection: &Selection, mark: &mut Mark) -> bool {
+    pub fn join(&mut self, view: &View, node: &str, group_key: &Key, selection: &Selection, mark: &mut Mark) -> bool {
         let needs = self.needs.entry(node.to_owned()).or_default();
-        if let Some(need) = needs.get_mut(at) {
+        if let Some(need) = needs.get_mut(group_key) {
             need.policies += 1;
             return false;
         }
 
         *mark += 1;
-        needs.insert(at.clone(), Need { policies: 1, since: *mark });
+        needs.insert(group_key.clone(), Need { policies: 1, since: *mark });
 
-        let group = self.by_key.entry(at.clone()).or_insert_with(|| {
+        let group = self.by_key.entry(group_key.clone()).or_insert_with(|| {
             let mut group =
                 Group { selection: selection.clone(), parts: ObjectCache::starting_at(*mark), nodes: BTreeSet::new() };
             let pods: &mut dyn Iterator<Item = (&Key, &Arc<Pod>)> = match &selection.namespaces {
@@ -76,7 +76,7 @@ impl Groups {
             let selected = pods.filter(|(_, pod)| matches(&selection.pods, &pod.labels));
             let nodes: BTreeSet<_> = selected.filter_map(|(_, pod)| pod.node.clone()).collect();
             for node in &nodes {
-                group.sync_part(view, at, node, mark);
+                group.sync_part(view, group_key, node, mark);
             }
             group
         });
@@ -86,38 +86,39 @@ impl Groups {
     }
 
     /// Removes one use. Returns true if the node no longer needs the group.
-    pub fn leave(&mut self, node: &str, at: &Key) -> bool {
+    pub fn leave(&mut self, node: &str, group_key: &Key) -> bool {
         let Some(needs) = self.needs.get_mut(node) else { return false };
-        let Some(need) = needs.get_mut(at) else { return false };
+        let Some(need) = needs.get_mut(group_key) else { return false };
         need.policies -= 1;
         if need.policies > 0 {
             return false;
         }
 
-        needs.remove(at);
+        needs.remove(group_key);
         if needs.is_empty() {
             self.needs.remove(node);
         }
 
-        if let Some(group) = self.by_key.get_mut(at) {
+        if let Some(group) = self.by_key.get_mut(group_key) {
             group.nodes.remove(node);
             if group.nodes.is_empty() {
-                self.by_key.remove(at);
+                self.by_key.remove(group_key);
             }
         }
         true
     }
 
     /// Updates the groups after a pod change.
-    pub fn sync_pod(&mut self, view: &View, key: &Key, versions: &[&Pod], mark: &mut Mark, woken: &mut WakeSet) {
+    pub fn sync_pod(&mut self, view: &View, key: &Key, versions: &[&Pod], mark: &mut Mark, wake_set: &mut WakeSet) {
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
 
         for scope in [key.namespace.as_str(), ""] {
-            let scope_groups = self.by_key.range_mut(Key::new(scope, "")..).take_while(|(at, _)| at.namespace == scope);
-            for (at, group) in scope_groups {
+            let scope_groups =
+                self.by_key.range_mut(Key::new(scope, "")..).take_while(|(group_key, _)| group_key.namespace == scope);
+            for (group_key, group) in scope_groups {
                 if versions.iter().any(|pod| matches(&group.selection.pods, &pod.labels)) {
                     for node in nodes.iter() {
-                        group.publish(view, at, node, mark, woken);
+                        group.publish(view, group_key, node, mark, wake_set);
                     }
                 }
             }
@@ -125,17 +126,18 @@ impl Groups {
     }
 
     /// Updates the groups after a namespace's labels may have changed.
-    pub fn sync_namespace(&mut self, view: &View, namespace: &str, mark: &mut Mark, woken: &mut WakeSet) {
-        let labelled = self.by_key.range_mut(Key::default()..).take_while(|(at, _)| at.namespace.is_empty());
+    pub fn sync_namespace(&mut self, view: &View, namespace: &str, mark: &mut Mark, wake_set: &mut WakeSet) {
+        let labelled =
+            self.by_key.range_mut(Key::default()..).take_while(|(group_key, _)| group_key.namespace.is_empty());
         let mut labelled = labelled.peekable();
         if labelled.peek().is_none() {
             return;
         }
 
         let nodes: BTreeSet<_> = view.pods.namespace(namespace).filter_map(|(_, pod)| pod.node.clone()).collect();
-        for (at, group) in labelled {
+        for (group_key, group) in labelled {
             for node in nodes.iter() {
-                group.publish(view, at, node, mark, woken);
+                group.publish(view, group_key, node, mark, wake_set);
             }
         }
     }
@@ -160,31 +162,31 @@ impl Groups {
 
     fn needed(&self, node: &str) -> impl Iterator<Item = (&Need, &Group)> {
         let needs = self.needs.get(node).into_iter().flatten();
-        needs.filter_map(|(at, need)| Some((need, self.by_key.get(at)?)))
+        needs.filter_map(|(group_key, need)| Some((need, self.by_key.get(group_key)?)))
     }
 }
 
 impl Group {
     /// Syncs a part with the view, and wakes the affected nodes.
-    fn publish(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark, woken: &mut WakeSet) {
-        if self.sync_part(view, at, node, mark) {
+    fn publish(&mut self, view: &View, group_key: &Key, node: &str, mark: &mut Mark, wake_set: &mut WakeSet) {
+        if self.sync_part(view, group_key, node, mark) {
             if self.nodes.len() > BROADCAST_THRESHOLD {
-                woken.everyone = true;
+                wake_set.everyone = true;
             } else {
-                woken.nodes.extend(self.nodes.iter().cloned());
+                wake_set.nodes.extend(self.nodes.iter().cloned());
             }
         }
     }
 
     /// Syncs a part with the view, and returns whether it changed.
-    fn sync_part(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark) -> bool {
+    fn sync_part(&mut self, view: &View, group_key: &Key, node: &str, mark: &mut Mark) -> bool {
         let local_pods = view.pods_on(node).filter(|(key, pod)| selects(view, &self.selection, key, pod));
         let addresses: BTreeSet<String> = local_pods.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
         let part = (!addresses.is_empty()).then(|| {
             let json = skiff_json::json!(addresses).to_string().into();
             let object = Object {
                 resource: PEERS.to_owned(),
-                namespace: at.name.clone(),
+                namespace: group_key.name.clone(),
                 name: node.to_owned(),
                 json,
                 ..Object::default()
@@ -192,20 +194,20 @@ impl Group {
             Arc::new(object.into())
         });
 
-        let changed = self.parts.set(*mark + 1, (PEERS, at.name.clone(), node.to_owned()), part);
-        *mark += Mark::from(changed);
-        changed
+        let is_changed = self.parts.set(*mark + 1, (PEERS, group_key.name.clone(), node.to_owned()), part);
+        *mark += Mark::from(is_changed);
+        is_changed
     }
 }
 
 fn selects(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
-    let nothing = BTreeMap::new();
+    let no_labels = BTreeMap::new();
     let labels =
         || view.namespaces.get(&Key::new("", &*key.namespace)).and_then(|namespace| namespace.metadata.labels.as_ref());
     matches(&selection.pods, &pod.labels)
         && match &selection.namespaces {
-            Namespaces::One(_) => selection.matches_namespace(&key.namespace, &nothing),
-            Namespaces::Labelled(_) => selection.matches_namespace(&key.namespace, labels().unwrap_or(&nothing)),
+            Namespaces::One(_) => selection.matches_namespace(&key.namespace, &no_labels),
+            Namespaces::Labelled(_) => selection.matches_namespace(&key.namespace, labels().unwrap_or(&no_labels)),
         }
 }
 
@@ -218,11 +220,11 @@ fn addresses(selection: &Selection, pod: &Pod) -> Vec<String> {
     let sidecars =
         pod.spec.init_containers.iter().filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
-    let named = ports.filter(|port| {
+    let named_ports = ports.filter(|port| {
         port.name.as_ref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol.as_str()
     });
 
     let endpoint =
         |ip: &str, port: i32| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-    named.flat_map(|port| ips.clone().map(move |ip| endpoint(ip, port.container_port))).collect()
+    named_ports.flat_map(|port| ips.clone().map(move |ip| endpoint(ip, port.container_port))).collect()
 }

@@ -50,10 +50,10 @@ impl Ingresses {
 
         let identity = view.identity_at(&Resource::new("networking.k8s.io", "v1", "ingresses"), key);
         let encoded = served.zip(identity).map(|(served, identity)| encode::ingress(identity, served, &settings));
-        let differs = old_reads != new_reads;
+        let is_changed = old_reads != new_reads;
         let readers =
             Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), old_reads, new_reads };
-        (encoded, differs.then_some(readers).into_iter().collect())
+        (encoded, is_changed.then_some(readers).into_iter().collect())
     }
 
     /// Sets the Secrets that Gateways read.
@@ -82,13 +82,13 @@ impl Ingresses {
 
     /// Handles a node change, which may start or stop its serving.
     pub fn sync_node(&mut self, view: &View, name: &str) -> Vec<Readers> {
-        let serves = view.nodes.get(&Key::new("", name)).is_some_and(|node| !ingress::ports(node).is_empty());
-        let changed = if serves { self.nodes.insert(name.to_owned()) } else { self.nodes.remove(name) };
-        let ingresses = changed.then_some(&self.served).into_iter().flatten();
+        let is_serving = view.nodes.get(&Key::new("", name)).is_some_and(|node| !ingress::ports(node).is_empty());
+        let is_changed = if is_serving { self.nodes.insert(name.to_owned()) } else { self.nodes.remove(name) };
+        let ingresses = is_changed.then_some(&self.served).into_iter().flatten();
         ingresses
             .map(|(ingress, reads)| {
-                let old_reads = if serves { PodReferences::new() } else { reads.clone() };
-                let new_reads = if serves { reads.clone() } else { PodReferences::new() };
+                let old_reads = if is_serving { PodReferences::new() } else { reads.clone() };
+                let new_reads = if is_serving { reads.clone() } else { PodReferences::new() };
                 Readers { nodes: vec![name.to_owned()], ingress: ingress.clone(), old_reads, new_reads }
             })
             .collect()

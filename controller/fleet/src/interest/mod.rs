@@ -171,14 +171,14 @@ impl Interest {
             (INGRESSES, view.ingresses.iter().map(|(key, _)| key).collect()),
         ];
 
-        let mut woken = WakeSet::default();
+        let mut wake_set = WakeSet::default();
         for (resource, keys) in resources {
             for key in keys {
-                self.sync_object(context, resource, key, revision, &mut woken);
+                self.sync_object(context, resource, key, revision, &mut wake_set);
             }
         }
 
-        self.sync_routing(context, revision, &mut woken);
+        self.sync_routing(context, revision, &mut wake_set);
         self.revision = revision;
         WakeSet { everyone: true, nodes: self.by_node.keys().cloned().collect() }
     }
@@ -190,20 +190,20 @@ impl Interest {
         changes: impl IntoIterator<Item = &'c Change>,
         revision: u64,
     ) -> WakeSet {
-        let mut woken = WakeSet::default();
-        let mut is_rerouted = false;
+        let mut wake_set = WakeSet::default();
+        let mut is_routing_affected = false;
         for change in changes {
-            is_rerouted = is_rerouted || self.routing.concerns(context.view, change);
-            if let Some(resource) = known(change) {
-                self.sync_object(context, resource, &change.key, revision, &mut woken);
+            is_routing_affected = is_routing_affected || self.routing.concerns(context.view, change);
+            if let Some(resource) = agent_resource(change) {
+                self.sync_object(context, resource, &change.key, revision, &mut wake_set);
             }
         }
 
-        if is_rerouted && self.routed_at != revision {
+        if is_routing_affected && self.routed_at != revision {
             self.routed_at = revision;
-            self.sync_routing(context, revision, &mut woken);
+            self.sync_routing(context, revision, &mut wake_set);
         }
-        woken
+        wake_set
     }
 
     /// Records that all changes up to `revision` are applied.
@@ -214,11 +214,11 @@ impl Interest {
 
     /// Re-evaluates the withheld deletions after an acknowledgement or a timeout.
     pub fn recheck_drains(&mut self, context: &UpdateContext<'_>) -> WakeSet {
-        let mut woken = WakeSet::default();
+        let mut wake_set = WakeSet::default();
         for key in self.drains.waiting() {
-            self.sync_object(context, "pods", &key, self.revision, &mut woken);
+            self.sync_object(context, "pods", &key, self.revision, &mut wake_set);
         }
-        woken
+        wake_set
     }
 
     /// The revision since which a pod has been published as an endpoint.
@@ -271,31 +271,31 @@ impl Interest {
         resource: &'static str,
         key: &Key,
         revision: u64,
-        woken: &mut WakeSet,
+        wake_set: &mut WakeSet,
     ) {
         let view = context.view;
         for (key, fact) in self.isolation.sync(view, resource, key) {
-            self.publish_to_all(skiff_routing::isolation::RESOURCE, &key, fact, woken);
+            self.publish_to_all(skiff_routing::isolation::RESOURCE, &key, fact, wake_set);
         }
 
         match resource {
             "pods" => {
                 let row = |interest: &Interest| interest.pods.get(key).map(|bound| bound.row.clone());
                 let before = row(self);
-                self.sync_pod(context, key, woken);
+                self.sync_pod(context, key, wake_set);
                 let rows = [before, row(self)];
                 let rows = [rows[0].as_deref(), rows[1].as_deref()];
-                let node_updates = self.policies.sync_pod(view, key, rows, &mut self.mark, woken);
-                self.publish_each(node_updates, woken);
+                let node_updates = self.policies.sync_pod(view, key, rows, &mut self.mark, wake_set);
+                self.publish_each(node_updates, wake_set);
             }
             POLICIES => {
                 let node_updates = self.policies.sync_policy(view, key, &mut self.mark);
-                self.publish_each(node_updates, woken);
+                self.publish_each(node_updates, wake_set);
             }
-            "namespaces" => self.policies.groups.sync_namespace(view, &key.name, &mut self.mark, woken),
+            "namespaces" => self.policies.groups.sync_namespace(view, &key.name, &mut self.mark, wake_set),
             "services" => {
                 let Ok(object) = context.object(resource, key) else { return };
-                self.publish_to_all(resource, key, object, woken);
+                self.publish_to_all(resource, key, object, wake_set);
             }
             "endpointslices" => {
                 let slice = view.endpoint_slices.get(key);
@@ -303,124 +303,124 @@ impl Interest {
                 let slice_revision = slice.and_then(|slice| slice.identity.resource_version.parse().ok());
                 self.drains.slice(key, slice.map(|slice| slice.read()).as_ref(), slice_revision.unwrap_or(revision));
                 let object = slice.map(|slice| encode::encoded(resource, &slice.identity, slice.json()));
-                self.publish_to_all(resource, key, object, woken);
+                self.publish_to_all(resource, key, object, wake_set);
             }
             "nodes" => {
                 let Ok(encoded) = context.object(resource, key) else { return };
                 let identity = view.identity_at(&Resource::new("", "v1", resource), key);
-                let neighbour =
+                let summary =
                     view.nodes.get(key).zip(identity).and_then(|(node, identity)| encode::peer_summary(identity, node));
-                self.publish_peer(key, neighbour, woken);
-                self.publish(&key.name, resource, key, encoded, woken);
+                self.publish_peer(key, summary, wake_set);
+                self.publish(&key.name, resource, key, encoded, wake_set);
                 let readers = self.ingresses.sync_node(view, &key.name);
-                self.set_readers(context, readers, woken);
+                self.set_readers(context, readers, wake_set);
             }
-            INGRESSES => self.sync_ingress(context, key, woken),
+            INGRESSES => self.sync_ingress(context, key, wake_set),
             CLASSES | MIDDLEWARES => {
                 for (key, _) in view.ingresses.iter() {
-                    self.sync_ingress(context, key, woken);
+                    self.sync_ingress(context, key, wake_set);
                 }
             }
             VOLUMES => {
                 if let Some(claim) = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume)) {
-                    self.sync_object(context, CLAIMS, &claim, revision, woken);
+                    self.sync_object(context, CLAIMS, &claim, revision, wake_set);
                 }
-                self.sync_removal(context, key, woken);
+                self.sync_removal(context, key, wake_set);
             }
             _ => {
                 let Some(readers) = self.readers.get(&(resource, key.clone())).cloned() else { return };
                 let Ok(object) = context.object(resource, key) else { return };
                 for node in readers {
-                    self.publish(&node, resource, key, object.clone(), woken);
+                    self.publish(&node, resource, key, object.clone(), wake_set);
                 }
             }
         }
     }
 
     /// Publishes a served Ingress to all nodes, and its TLS Secrets to the nodes that serve it.
-    fn sync_ingress(&mut self, context: &UpdateContext<'_>, key: &Key, woken: &mut WakeSet) {
+    fn sync_ingress(&mut self, context: &UpdateContext<'_>, key: &Key, wake_set: &mut WakeSet) {
         let (object, readers) = self.ingresses.sync_ingress(context.view, key);
-        self.set_readers(context, readers, woken);
-        self.publish_to_all(INGRESSES, key, object, woken);
+        self.set_readers(context, readers, wake_set);
+        self.publish_to_all(INGRESSES, key, object, wake_set);
     }
 
-    /// Does the same for all Gateways.
-    fn sync_routing(&mut self, context: &UpdateContext<'_>, revision: u64, woken: &mut WakeSet) {
+    /// Publishes the routing of all Gateways to all nodes, and their TLS Secrets to the nodes that serve them.
+    fn sync_routing(&mut self, context: &UpdateContext<'_>, revision: u64, wake_set: &mut WakeSet) {
         for (key, part) in self.routing.recompute(context.view, revision) {
-            self.publish_to_all(skiff_routing::RESOURCE, &key, part, woken);
+            self.publish_to_all(skiff_routing::RESOURCE, &key, part, wake_set);
         }
         let readers = self.ingresses.sync_gateways(self.routing.secrets());
-        self.set_readers(context, readers, woken);
+        self.set_readers(context, readers, wake_set);
     }
 
-    fn set_readers(&mut self, context: &UpdateContext<'_>, readers: Vec<Readers>, woken: &mut WakeSet) {
+    fn set_readers(&mut self, context: &UpdateContext<'_>, readers: Vec<Readers>, wake_set: &mut WakeSet) {
         for Readers { nodes, ingress, old_reads, new_reads } in readers {
             for node in nodes.iter() {
-                self.set_reads(context, node, &ingress, &old_reads, &new_reads, woken);
+                self.set_reads(context, node, &ingress, &old_reads, &new_reads, wake_set);
             }
         }
     }
 
     /// Publishes a volume to the node that must delete its data.
-    fn sync_removal(&mut self, context: &UpdateContext<'_>, key: &Key, woken: &mut WakeSet) {
+    fn sync_removal(&mut self, context: &UpdateContext<'_>, key: &Key, wake_set: &mut WakeSet) {
         let volume = context.view.persistent_volumes.get(key).filter(|volume| should_reclaim(volume));
         let node = volume.and_then(|volume| LocalVolume::of(volume)).map(|local| local.node.to_owned());
 
-        let before = self.removals.get(key).cloned();
-        if let Some(before) = before.filter(|before| Some(before) != node.as_ref()) {
+        let previous_node = self.removals.get(key).cloned();
+        if let Some(previous_node) = previous_node.filter(|previous_node| Some(previous_node) != node.as_ref()) {
             self.removals.remove(key);
-            self.publish(&before, VOLUMES, key, None, woken);
+            self.publish(&previous_node, VOLUMES, key, None, wake_set);
         }
 
         if let Some(node) = node
             && let Ok(object) = context.object(VOLUMES, key)
         {
             self.removals.insert(key.clone(), node.clone());
-            self.publish(&node, VOLUMES, key, object, woken);
+            self.publish(&node, VOLUMES, key, object, wake_set);
         }
     }
 
-    fn sync_pod(&mut self, context: &UpdateContext<'_>, key: &Key, woken: &mut WakeSet) {
+    fn sync_pod(&mut self, context: &UpdateContext<'_>, key: &Key, wake_set: &mut WakeSet) {
         let pod = context.view.pods.get(key);
         let node = pod.and_then(|pod| pod.node.as_deref()).map(str::to_owned);
         let uid = pod.map(|pod| pod.identity.uid.clone()).unwrap_or_default();
 
         // A pod's references only change with its generation.
-        let is_same = |known: &BoundPod, pod: &Pod| {
-            known.uid == uid
-                && known.row.node == pod.node
-                && pod.generation.is_some_and(|now| known.row.generation == Some(now))
+        let is_same = |bound: &BoundPod, pod: &Pod| {
+            bound.uid == uid
+                && bound.row.node == pod.node
+                && pod.generation.is_some_and(|generation| bound.row.generation == Some(generation))
         };
         let needs_json = |pod: &&Arc<Pod>| {
-            node.is_some() && (pod.is_deleting() || !self.pods.get(key).is_some_and(|known| is_same(known, pod)))
+            node.is_some() && (pod.is_deleting() || !self.pods.get(key).is_some_and(|bound| is_same(bound, pod)))
         };
         let json = match pod.filter(needs_json).map(|pod| (context.full)(&pod.identity)) {
             Some(None) => return,
-            found => found.flatten().unwrap_or_default(),
+            loaded => loaded.flatten().unwrap_or_default(),
         };
 
-        let before = self.pods.remove(key);
-        if let Some(before) = &before
-            && (before.uid != uid || Some(&before.node) != node.as_ref())
+        let previous = self.pods.remove(key);
+        if let Some(previous) = &previous
+            && (previous.uid != uid || Some(&previous.node) != node.as_ref())
         {
-            self.publish(&before.node, "pods", key, None, woken);
-            self.set_reads(context, &before.node, key, &before.reads, &PodReferences::new(), woken);
-            if before.uid != uid {
-                self.drains.gone(&before.uid);
+            self.publish(&previous.node, "pods", key, None, wake_set);
+            self.set_reads(context, &previous.node, key, &previous.reads, &PodReferences::new(), wake_set);
+            if previous.uid != uid {
+                self.drains.gone(&previous.uid);
             }
         }
 
         let (Some(pod), Some(node)) = (pod, node) else { return };
-        let known = before.filter(|before| before.uid == uid && before.node == node);
-        let was_deleting = known.as_ref().is_some_and(|known| known.row.is_deleting());
-        let is_echo = known.as_ref().is_some_and(|known| has_only_become_ready(&known.row, pod));
+        let bound = previous.filter(|previous| previous.uid == uid && previous.node == node);
+        let was_deleting = bound.as_ref().is_some_and(|bound| bound.row.is_deleting());
+        let is_readiness_echo = bound.as_ref().is_some_and(|bound| has_only_become_ready(&bound.row, pod));
 
-        let reads = match known {
-            Some(known) if is_same(&known, pod) => known.reads,
-            known => {
+        let reads = match bound {
+            Some(bound) if is_same(&bound, pod) => bound.reads,
+            bound => {
                 let reads = encode::reads(&json);
-                let old_reads = known.map(|known| known.reads).unwrap_or_default();
-                self.set_reads(context, &node, key, &old_reads, &reads, woken);
+                let old_reads = bound.map(|bound| bound.reads).unwrap_or_default();
+                self.set_reads(context, &node, key, &old_reads, &reads, wake_set);
                 if reads != *self.last_reads {
                     self.last_reads = Arc::new(reads);
                 }
@@ -433,20 +433,27 @@ impl Interest {
         if !is_deleted {
             self.drains.ended(&uid);
         }
-        let is_held = is_deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
+        let is_withheld = is_deleted && self.drains.holds(key, pod, context.now, context.acknowledged);
 
         let is_placeholder =
             self.node_objects(&node).cache.get(&cache_key("pods", key)).map(|sent| encode::is_placeholder(sent));
-        if is_echo && self.by_node.len() > SMALL_CLUSTER_NODES {
+        let is_deletion_sent = was_deleting && is_placeholder == Some(true);
+        if is_readiness_echo && self.by_node.len() > SMALL_CLUSTER_NODES {
             self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), &mut WakeSet::default());
-        } else if !is_held || was_deleting && is_placeholder == Some(true) {
-            // A deletion that the node was told of is not taken back.
-            self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), woken);
+        } else if !is_withheld || is_deletion_sent {
+            // A deletion that was already sent to the node is never withheld again.
+            self.publish(&node, "pods", key, Some(encode::placeholder(&pod.identity)), wake_set);
         } else if is_placeholder != Some(false) {
             // The store may drop the version before the deletion, so this one is kept, without its timestamp. The
-            // grace period tells the node that a new pod may be this one's successor.
+            // grace period shows the node that a new pod may be this one's successor.
             let deletion = ["deletionTimestamp"];
-            self.publish(&node, "pods", key, Some(encode::full_object("pods", &pod.identity, &json, &deletion)), woken);
+            self.publish(
+                &node,
+                "pods",
+                key,
+                Some(encode::full_object("pods", &pod.identity, &json, &deletion)),
+                wake_set,
+            );
         }
 
         self.pods.insert(key.clone(), BoundPod { node, uid, reads, row: pod.clone() });
@@ -460,7 +467,7 @@ impl Interest {
         reader: &Key,
         old_reads: &PodReferences,
         new_reads: &PodReferences,
-        woken: &mut WakeSet,
+        wake_set: &mut WakeSet,
     ) {
         for (resource, name) in new_reads.difference(old_reads) {
             let object = (*resource, Key::new(&reader.namespace, name.clone()));
@@ -469,7 +476,7 @@ impl Interest {
             if *count == 1 {
                 self.readers.entry(object.clone()).or_default().insert(node.to_owned());
                 if let Ok(current) = context.object(resource, &object.1) {
-                    self.publish(node, resource, &object.1, current, woken);
+                    self.publish(node, resource, &object.1, current, wake_set);
                 }
             }
         }
@@ -489,17 +496,17 @@ impl Interest {
                     self.readers.remove(&object);
                 }
             }
-            self.publish(node, resource, &object.1, None, woken);
+            self.publish(node, resource, &object.1, None, wake_set);
         }
     }
 
     fn node_objects(&mut self, node: &str) -> &mut NodeObjects {
         let mark = self.mark;
-        let fresh = || NodeObjects {
+        let new_objects = || NodeObjects {
             cache: ObjectCache::starting_at(mark).with_tombstones_max(NODE_TOMBSTONES_MAX),
             reads: HashMap::new(),
         };
-        self.by_node.entry(node.to_owned()).or_insert_with(fresh)
+        self.by_node.entry(node.to_owned()).or_insert_with(new_objects)
     }
 
     fn publish(
@@ -508,13 +515,13 @@ impl Interest {
         resource: &'static str,
         key: &Key,
         object: Option<Arc<Encoded>>,
-        woken: &mut WakeSet,
+        wake_set: &mut WakeSet,
     ) {
         let mark = self.mark + 1;
         let is_changed = self.node_objects(node).cache.set(mark, cache_key(resource, key), object);
         if is_changed {
             self.mark = mark;
-            woken.nodes.insert(node.to_owned());
+            wake_set.nodes.insert(node.to_owned());
         }
 
         let node_state = self.node_objects(node);
@@ -524,27 +531,33 @@ impl Interest {
     }
 
     /// Publishes a node's summary. A change or a removal is always broadcast, because it may revoke a key.
-    fn publish_peer(&mut self, key: &Key, summary: Option<Arc<Encoded>>, woken: &mut WakeSet) {
+    fn publish_peer(&mut self, key: &Key, summary: Option<Arc<Encoded>>, wake_set: &mut WakeSet) {
         let is_new = self.everyone.get(&cache_key("nodes", key)).is_none();
         if is_new && self.by_node.len() > SMALL_CLUSTER_NODES {
             self.publish_to_all("nodes", key, summary, &mut WakeSet::default());
         } else {
-            self.publish_to_all("nodes", key, summary, woken);
+            self.publish_to_all("nodes", key, summary, wake_set);
         }
     }
 
-    fn publish_each(&mut self, node_updates: Vec<ForNode>, woken: &mut WakeSet) {
+    fn publish_each(&mut self, node_updates: Vec<ForNode>, wake_set: &mut WakeSet) {
         for ForNode { node, resource, key, object } in node_updates {
-            self.publish(&node, resource, &key, object, woken);
+            self.publish(&node, resource, &key, object, wake_set);
         }
     }
 
-    fn publish_to_all(&mut self, resource: &'static str, key: &Key, object: Option<Arc<Encoded>>, woken: &mut WakeSet) {
+    fn publish_to_all(
+        &mut self,
+        resource: &'static str,
+        key: &Key,
+        object: Option<Arc<Encoded>>,
+        wake_set: &mut WakeSet,
+    ) {
         let mark = self.mark + 1;
         let is_changed = self.everyone.set(mark, cache_key(resource, key), object);
         if is_changed {
             self.mark = mark;
-            woken.everyone = true;
+            wake_set.everyone = true;
         }
     }
 }
@@ -556,7 +569,7 @@ fn has_only_become_ready(before: &Pod, after: &Pod) -> bool {
 }
 
 /// The resource name that agents use for a change, or `None` if they do not need it.
-fn known(change: &Change) -> Option<&'static str> {
+fn agent_resource(change: &Change) -> Option<&'static str> {
     let resource = &change.resource;
     match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => Some("pods"),

@@ -16,7 +16,7 @@ pub const POLICIES: &str = "networkpolicies";
 /// All NetworkPolicies and their peer groups.
 #[derive(Default)]
 pub struct Policies {
-    known: BTreeMap<Key, TrackedPolicy>,
+    by_key: BTreeMap<Key, TrackedPolicy>,
     pub groups: Groups,
 }
 
@@ -40,7 +40,7 @@ pub struct ForNode {
 impl Policies {
     /// Handles a policy change.
     pub fn sync_policy(&mut self, view: &View, key: &Key, mark: &mut Mark) -> Vec<ForNode> {
-        let before = self.known.remove(key);
+        let before = self.by_key.remove(key);
         let current = view.network_policies.get(key).map(|row| {
             let selected = view.pods.namespace(&key.namespace).filter(|(_, pod)| isolates(&row.compiled, pod));
             let groups = row.compiled.selections().into_iter().map(|pods| (groups::group_key(&pods), pods)).collect();
@@ -51,20 +51,21 @@ impl Policies {
 
         let mut node_updates = Vec::new();
         // Add before removing, so that shared groups never drop to zero uses.
-        if let Some(known) = &current {
-            for node in &known.nodes {
-                node_updates.extend(self.groups.add_policy(view, key, known, node, mark));
+        if let Some(tracked) = &current {
+            for node in &tracked.nodes {
+                node_updates.extend(self.groups.add_policy(view, key, tracked, node, mark));
             }
         }
-        if let Some(known) = &before {
-            let stays = |node: &String| current.as_ref().is_some_and(|current| current.nodes.contains(node));
-            for node in &known.nodes {
-                node_updates
-                    .extend(self.groups.remove_policy(key, known, node).into_iter().skip(usize::from(stays(node))));
+        if let Some(tracked) = &before {
+            let is_still_needed = |node: &String| current.as_ref().is_some_and(|current| current.nodes.contains(node));
+            for node in &tracked.nodes {
+                // The first update removes the policy itself.
+                let removals = self.groups.remove_policy(key, tracked, node);
+                node_updates.extend(removals.into_iter().skip(usize::from(is_still_needed(node))));
             }
         }
 
-        self.known.extend(current.map(|current| (key.clone(), current)));
+        self.by_key.extend(current.map(|current| (key.clone(), current)));
         node_updates
     }
 
@@ -73,39 +74,43 @@ impl Policies {
         &mut self,
         view: &View,
         key: &Key,
-        [before, now]: [Option<&Pod>; 2],
+        [before, after]: [Option<&Pod>; 2],
         mark: &mut Mark,
-        woken: &mut WakeSet,
+        wake_set: &mut WakeSet,
     ) -> Vec<ForNode> {
-        if self.known.is_empty() || before.zip(now).is_some_and(|(before, now)| is_same(before, now)) {
+        if self.by_key.is_empty() || before.zip(after).is_some_and(|(before, after)| is_same(before, after)) {
             return Vec::new();
         }
 
-        let versions: Vec<&Pod> = [before, now].into_iter().flatten().collect();
+        let versions: Vec<&Pod> = [before, after].into_iter().flatten().collect();
         let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
         let mut node_updates = Vec::new();
         let namespace = &key.namespace;
-        let policies =
-            self.known.range_mut(Key::new(&**namespace, "")..).take_while(|(at, _)| at.namespace == *namespace);
-        for (policy, known) in policies.filter(|(_, known)| versions.iter().any(|pod| isolates(&known.rules, pod))) {
+        let policies = self
+            .by_key
+            .range_mut(Key::new(&**namespace, "")..)
+            .take_while(|(policy_key, _)| policy_key.namespace == *namespace);
+        for (policy_key, tracked) in
+            policies.filter(|(_, tracked)| versions.iter().any(|pod| isolates(&tracked.rules, pod)))
+        {
             for node in &nodes {
                 let mut pods = view.pods_on(node).filter(|(pod, _)| pod.namespace == *namespace);
-                let is_needed = pods.any(|(_, pod)| isolates(&known.rules, pod));
+                let is_needed = pods.any(|(_, pod)| isolates(&tracked.rules, pod));
                 if is_needed {
-                    let is_new = known.nodes.insert((*node).to_owned());
+                    let is_new = tracked.nodes.insert((*node).to_owned());
                     if is_new {
-                        node_updates.extend(self.groups.add_policy(view, policy, known, node, mark));
+                        node_updates.extend(self.groups.add_policy(view, policy_key, tracked, node, mark));
                     }
                 } else {
-                    let was_needed = known.nodes.remove(*node);
+                    let was_needed = tracked.nodes.remove(*node);
                     if was_needed {
-                        node_updates.extend(self.groups.remove_policy(policy, known, node));
+                        node_updates.extend(self.groups.remove_policy(policy_key, tracked, node));
                     }
                 }
             }
         }
 
-        self.groups.sync_pod(view, key, &versions, mark, woken);
+        self.groups.sync_pod(view, key, &versions, mark, wake_set);
         node_updates
     }
 }
@@ -116,9 +121,9 @@ fn isolates(policy: &NetworkPolicy, pod: &Pod) -> bool {
 }
 
 /// Whether the fields that policies depend on are unchanged. Most updates only change conditions.
-fn is_same(before: &Pod, now: &Pod) -> bool {
-    let place = |pod: &Pod| (pod.node.clone(), pod.ip.clone(), pod.second_ip.clone(), pod.is_finished());
-    place(before) == place(now) && before.labels == now.labels && before.spec == now.spec
+fn is_same(before: &Pod, after: &Pod) -> bool {
+    let placement = |pod: &Pod| (pod.node.clone(), pod.ip.clone(), pod.second_ip.clone(), pod.is_finished());
+    placement(before) == placement(after) && before.labels == after.labels && before.spec == after.spec
 }
 
 impl Groups {
@@ -132,16 +137,21 @@ impl Groups {
         mark: &mut Mark,
     ) -> Vec<ForNode> {
         let mut node_updates = vec![ForNode::new(node, POLICIES, key.clone(), Some(policy.encoded.clone()))];
-        for (at, pods) in &policy.groups {
-            let is_new = self.join(view, node, at, pods, mark);
+        for (group_key, pods) in &policy.groups {
+            let is_new = self.join(view, node, group_key, pods, mark);
             if is_new {
                 let group = Object {
                     resource: PEERS.into(),
-                    namespace: at.name.clone(),
+                    namespace: group_key.name.clone(),
                     json: "{}".into(),
                     ..Object::default()
                 };
-                node_updates.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), Some(Arc::new(group.into()))));
+                node_updates.push(ForNode::new(
+                    node,
+                    PEERS,
+                    Key::new(&*group_key.name, ""),
+                    Some(Arc::new(group.into())),
+                ));
             }
         }
         node_updates
@@ -150,10 +160,10 @@ impl Groups {
     /// Removes a policy from a node, with the groups that it no longer needs.
     fn remove_policy(&mut self, key: &Key, policy: &TrackedPolicy, node: &str) -> Vec<ForNode> {
         let mut node_updates = vec![ForNode::new(node, POLICIES, key.clone(), None)];
-        for at in policy.groups.keys() {
-            let has_left = self.leave(node, at);
+        for group_key in policy.groups.keys() {
+            let has_left = self.leave(node, group_key);
             if has_left {
-                node_updates.push(ForNode::new(node, PEERS, Key::new(&*at.name, ""), None));
+                node_updates.push(ForNode::new(node, PEERS, Key::new(&*group_key.name, ""), None));
             }
         }
         node_updates

@@ -25,19 +25,19 @@ impl Routing {
 
     /// Recomputes the routing, and returns the changed parts.
     pub fn recompute(&mut self, view: &View, revision: u64) -> Vec<(Key, Option<Arc<Encoded>>)> {
-        let before = std::mem::replace(&mut self.0, gateway::parts(view));
+        let previous = std::mem::replace(&mut self.0, gateway::parts(view));
         if let Some(Purpose::Challenges(lines)) = view.secrets.get(&acme::challenges()).map(|secret| &secret.purpose) {
             self.0.insert(acme::challenges(), Part::Challenges(lines.lines().map(str::to_owned).collect()));
         }
 
-        let gone = before.keys().filter(|key| !self.0.contains_key(key)).map(|key| (key.clone(), None));
-        let new = self.0.iter().filter(|(key, part)| before.get(key) != Some(part)).map(|(key, part)| {
+        let removed = previous.keys().filter(|key| !self.0.contains_key(key)).map(|key| (key.clone(), None));
+        let changed = self.0.iter().filter(|(key, part)| previous.get(key) != Some(part)).map(|(key, part)| {
             let Key { namespace, name } = key.clone();
             let json = skiff_json::to_vec(part).unwrap_or_default().into();
             let object = Object { resource: RESOURCE.into(), namespace, name, uid: String::new(), revision, json };
             (key.clone(), Some(Arc::new(object.into())))
         });
-        gone.chain(new).collect()
+        removed.chain(changed).collect()
     }
 
     /// The namespace and name of each listener's Secrets.
