@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Semaphore;
 
 /// Growth factor of slow-start pod creation batches.
-const GROWTH: usize = 8;
+const BATCH_GROWTH_FACTOR: usize = 8;
 
 /// State shared by a controller's writes.
 #[derive(Clone)]
@@ -34,9 +34,9 @@ pub(crate) struct WriteContext {
 }
 
 impl WriteContext {
-    pub fn new(controller: &'static dyn Controller, leading: LeaderContext, writes_max: usize) -> WriteContext {
+    pub fn new(controller: &'static dyn Controller, leader: LeaderContext, writes_max: usize) -> WriteContext {
         WriteContext {
-            leading: Arc::new(leading),
+            leading: Arc::new(leader),
             controller,
             write_slots: Arc::new(Semaphore::new(writes_max)),
             failed_plans: Arc::default(),
@@ -45,22 +45,22 @@ impl WriteContext {
 }
 
 /// Executes a key's plan. Actions on one object run in order, and different objects run concurrently.
-pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions: &'a [Action]) -> Outcome {
-    let leading = &*writing.leading;
-    let name = writing.controller.name();
+pub(crate) async fn execute_plan<'a>(context: &WriteContext, key: &Key, actions: &'a [Action]) -> Outcome {
+    let leader = &*context.leading;
+    let name = context.controller.name();
     let chains = skiff_reconcile::chains(actions);
     let (pod_creates, others): (Vec<_>, Vec<_>) = chains.into_iter().partition(|chain| creates_pod(chain));
 
     let write = |chain: Vec<&'a Action>| async move {
         // The semaphore is never closed.
-        let _permit = writing.write_slots.acquire().await;
+        let _permit = context.write_slots.acquire().await;
         // Boxed, because the future is large and thousands may be waiting.
-        Box::pin(act_in_turn(leading, &chain, name, key)).await
+        Box::pin(execute_chain(leader, &chain, name, key)).await
     };
 
     let mut pod_creates: Vec<_> = pod_creates.into_iter().map(write).collect();
     // A failure of the first pod stops the rest, so start with another one after each failure.
-    let first = writing.failed_plans.load(Ordering::Relaxed).checked_rem(pod_creates.len()).unwrap_or(0);
+    let first = context.failed_plans.load(Ordering::Relaxed).checked_rem(pod_creates.len()).unwrap_or(0);
     pod_creates.rotate_left(first);
     // Run deletions concurrently, because they free capacity for the new pods.
     let (written, created) = tokio::join!(join_all(others.into_iter().map(write)), slow_start(pod_creates));
@@ -75,16 +75,16 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
                 let is_reported = match action {
                     // Aggregated API servers still have objects in the namespace.
                     Action::Finalize { .. } => status.code == 503,
-                    other => writing.controller.reports_rejection(other) && is_rejection(&status),
+                    other => context.controller.reports_rejection(other) && is_rejection(&status),
                 };
                 if is_reported {
                     rejection.get_or_insert_with(|| status.message.clone());
                 } else if is_rejection(&status) && status.code != 404 && !matches!(action, Action::Sign { .. }) {
                     // A rejection of `Sign` can quote the token.
                     tracing::info!(%key, "a write was rejected: {}", status.message);
-                    let note = rejections::event(&leading.view.read(), action, &status);
+                    let note = rejections::event(&leader.view.read(), action, &status);
                     if let Some(note) = note {
-                        leading.events.record(&leading.client(MANAGER), &note, name).await;
+                        leader.events.record(&leader.client(MANAGER), &note, name).await;
                     }
                 }
                 if !is_reported || is_missing_permission(&status) {
@@ -96,47 +96,47 @@ pub(crate) async fn execute_plan<'a>(writing: &WriteContext, key: &Key, actions:
     }
 
     if let Some(status) = &failure {
-        writing.failed_plans.fetch_add(1, Ordering::Relaxed);
+        context.failed_plans.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(code = status.code, reason = status.reason, "a write failed; planning again");
         // Wait for the view to show concurrent writes, and any write that succeeded despite an error.
-        revision = revision.max(leading.api.store().revision());
+        revision = revision.max(leader.api.store().revision());
     } else {
         report_write(key, None);
     }
 
     if let Some(message) = rejection {
-        revision = revision.max(report_rejection(writing, key, &message).await);
+        revision = revision.max(report_rejection(context, key, &message).await);
     }
     Outcome { revision, failed: failure.is_some() }
 }
 
 /// Whether the actions create a pod. A plan's pods are alike, so if one is rejected, all would be.
-fn creates_pod(line: &[&Action]) -> bool {
-    matches!(line, [Action::Create { resource, .. }, ..] if resource.group.is_empty() && resource.plural == "pods")
+fn creates_pod(chain: &[&Action]) -> bool {
+    matches!(chain, [Action::Create { resource, .. }, ..] if resource.group.is_empty() && resource.plural == "pods")
 }
 
 /// Slow start: runs one write, then batches that grow eightfold. After a failure, the rest is left to the next plan.
 async fn slow_start<T, E>(mut writes: Vec<impl Future<Output = Result<T, E>>>) -> Vec<Result<T, E>> {
     let mut results = Vec::with_capacity(writes.len());
-    let mut size = 1;
+    let mut batch_size = 1;
     while !writes.is_empty() && results.iter().all(Result::is_ok) {
-        let rest = writes.split_off(size.min(writes.len()));
+        let rest = writes.split_off(batch_size.min(writes.len()));
         let batch = std::mem::replace(&mut writes, rest);
         results.extend(join_all(batch).await);
-        size = size.saturating_mul(GROWTH);
+        batch_size = batch_size.saturating_mul(BATCH_GROWTH_FACTOR);
     }
     results
 }
 
 /// Reports on the owner why an object cannot be created. If that fails, it is retried with the next rejection.
-async fn report_rejection(writing: &WriteContext, key: &Key, message: &str) -> u64 {
-    let leading = &*writing.leading;
-    let name = writing.controller.name();
+async fn report_rejection(context: &WriteContext, key: &Key, message: &str) -> u64 {
+    let leader = &*context.leading;
+    let name = context.controller.name();
 
     let mut revision = 0;
-    for action in rejection_actions(writing, key, message) {
-        match act(leading, &action, name).await {
-            Ok(written) => revision = written.max(revision),
+    for action in rejection_actions(context, key, message) {
+        match execute_action(leader, &action, name).await {
+            Ok(written_revision) => revision = written_revision.max(revision),
             Err(status) => {
                 tracing::debug!(controller = name, %key, "failed to report a rejected write: {}", status.message);
                 break;
@@ -148,22 +148,22 @@ async fn report_rejection(writing: &WriteContext, key: &Key, message: &str) -> u
 }
 
 /// The controller's actions for reporting a rejection.
-fn rejection_actions(writing: &WriteContext, key: &Key, message: &str) -> Vec<Action> {
-    let leading = &writing.leading;
-    let controller = writing.controller;
-    let liveness = leading.liveness.borrow().clone();
+fn rejection_actions(context: &WriteContext, key: &Key, message: &str) -> Vec<Action> {
+    let leader = &context.leading;
+    let controller = context.controller;
+    let liveness = leader.liveness.borrow().clone();
 
     let actions = supervise::catch_panic(controller.name(), key, || {
-        let view = leading.view.read();
-        let now = leading.api.outside().now();
+        let view = leader.view.read();
+        let now = leader.api.outside().now();
         controller.on_rejected(
             &Context {
                 view: &view,
                 now,
-                settings: &leading.settings,
+                settings: &leader.settings,
                 liveness: &liveness,
-                reached: &*leading.reached,
-                usage: &leading.api.usage(),
+                reached: &*leader.reached,
+                usage: &leader.api.usage(),
             },
             key,
             message,
@@ -177,23 +177,23 @@ fn rejection_actions(writing: &WriteContext, key: &Key, message: &str) -> Vec<Ac
 ///
 /// # Errors
 /// The action that failed, and why.
-async fn act_in_turn<'a>(
-    leading: &LeaderContext,
-    line: &[&'a Action],
+async fn execute_chain<'a>(
+    leader: &LeaderContext,
+    chain: &[&'a Action],
     source: &'static str,
     key: &Key,
 ) -> Result<u64, (&'a Action, Status)> {
     let mut revision = 0;
-    for &action in line {
-        let result = supervise::catch_panic_async(source, key, act(leading, action, source)).await;
+    for &action in chain {
+        let result = supervise::catch_panic_async(source, key, execute_action(leader, action, source)).await;
         let result = result.unwrap_or_else(|panic| Err(Status::failure(500, PANICKED, panic.0)));
         revision = revision.max(result.map_err(|status| (action, status))?);
     }
     Ok(revision)
 }
 
-fn kind(leading: &LeaderContext, resource: &Resource) -> Result<Arc<Kind>, Status> {
-    let kinds = leading.api.kinds().now();
+fn kind(leader: &LeaderContext, resource: &Resource) -> Result<Arc<Kind>, Status> {
+    let kinds = leader.api.kinds().now();
     kinds
         .by_resource(&resource.group, &resource.version, &resource.plural)
         // The version in the view may no longer be served.
@@ -203,35 +203,39 @@ fn kind(leading: &LeaderContext, resource: &Resource) -> Result<Arc<Kind>, Statu
 
 /// Executes one action, and returns the revision that reflects it. An action that is already done succeeds. A conflict
 /// fails, because the plan was based on stale state.
-async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u64, Status> {
-    let client = &leading.client(account(source, action));
+async fn execute_action(leader: &LeaderContext, action: &Action, source: &str) -> Result<u64, Status> {
+    let client = &leader.client(account(source, action));
     let result = match action {
         Action::Create { resource, object, announce } => {
-            create(leading, client, &*kind(leading, resource)?, object, announce.as_ref(), source).await
+            create(leader, client, &*kind(leader, resource)?, object, announce.as_ref(), source).await
         }
         Action::Update { resource, object, subresource: None } => {
-            client.update(&*kind(leading, resource)?, &namespace_of(object), object.clone()).await
+            client.update(&*kind(leader, resource)?, &namespace_of(object), object.clone()).await
         }
-        Action::Update { resource, object, subresource: Some(sub) } => {
-            client.update_subresource(&*kind(leading, resource)?, &namespace_of(object), sub, object.clone()).await
+        Action::Update { resource, object, subresource: Some(subresource_name) } => {
+            client
+                .update_subresource(&*kind(leader, resource)?, &namespace_of(object), subresource_name, object.clone())
+                .await
         }
         Action::Change { object, patch } => {
-            let kind = kind(leading, &object.resource)?;
-            client.update(&kind, &object.key.namespace, patched_object(leading, object, patch)?).await
+            let kind = kind(leader, &object.resource)?;
+            client.update(&kind, &object.key.namespace, patched_object(leader, object, patch)?).await
         }
         Action::Conditions { object, conditions } => {
             let Identity { resource, key, .. } = &**object;
-            let kind = kind(leading, resource)?;
+            let kind = kind(leader, resource)?;
             let patch = status_patch(object, conditions);
             client.patch(&kind, &key.namespace, &key.name, "status", PatchType::Strategic, &patch).await
         }
         Action::Sign { object, patch, account, account_uid } => {
-            let signed = sign_token(leading, patched_object(leading, object, patch)?, account, account_uid);
-            client.update(&*kind(leading, &object.resource)?, &object.key.namespace, signed).await
+            let signed = sign_token(leader, patched_object(leader, object, patch)?, account, account_uid);
+            client.update(&*kind(leader, &object.resource)?, &object.key.namespace, signed).await
         }
         Action::Patch { resource, key, subresource, patch } => {
-            let sub = subresource.unwrap_or_default();
-            client.patch(&*kind(leading, resource)?, &key.namespace, &key.name, sub, PatchType::Merge, patch).await
+            let subresource_name = subresource.unwrap_or_default();
+            client
+                .patch(&*kind(leader, resource)?, &key.namespace, &key.name, subresource_name, PatchType::Merge, patch)
+                .await
         }
         Action::Delete { resource, key, uid, resource_version, propagation, grace_seconds } => {
             let options = DeleteOptions {
@@ -241,7 +245,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
                 propagation: propagation.map(String::from),
                 ..Default::default()
             };
-            client.delete(&*kind(leading, resource)?, &key.namespace, &key.name, &options).await
+            client.delete(&*kind(leader, resource)?, &key.namespace, &key.name, &options).await
         }
         Action::Finalize { object } => {
             // The view only covers local objects, so delete those of aggregated API servers too.
@@ -249,7 +253,7 @@ async fn act(leading: &LeaderContext, action: &Action, source: &str) -> Result<u
             client.finalize_namespace(object.clone()).await
         }
         Action::Event(note) => {
-            leading.events.record(client, note, source).await;
+            leader.events.record(client, note, source).await;
             // No controller depends on events.
             return Ok(0);
         }
@@ -274,7 +278,7 @@ fn namespace_of(object: &Value) -> String {
 
 /// Creates an object, and records an event for it.
 async fn create(
-    leading: &LeaderContext,
+    leader: &LeaderContext,
     client: &Client,
     kind: &Kind,
     object: &Value,
@@ -285,16 +289,16 @@ async fn create(
     if let Some(note) = announce {
         let name = created["metadata"]["name"].as_str().unwrap_or_default();
         let note = EventNote { message: note.message.replacen('*', name, 1), ..note.clone() };
-        leading.events.record(client, &note, source).await;
+        leader.events.record(client, &note, source).await;
     }
     Ok(created)
 }
 
 /// The stored object with a merge patch applied.
-fn patched_object(leading: &LeaderContext, object: &Identity, patch: &Value) -> Result<Value, Status> {
+fn patched_object(leader: &LeaderContext, object: &Identity, patch: &Value) -> Result<Value, Status> {
     let Identity { resource, key, resource_version, .. } = object;
     let version = resource_version.parse().unwrap_or_default();
-    let json = feed::full_object(leading.api.objects(), resource, key, version);
+    let json = feed::full_object(leader.api.objects(), resource, key, version);
     let stored = json.and_then(|json| skiff_objects::size::parse_stored(&json).ok());
     let mut stored =
         stored.ok_or_else(|| Status::conflict(&resource.group, &resource.plural, &key.name, Status::MODIFIED))?;
@@ -308,8 +312,8 @@ fn patched_object(leading: &LeaderContext, object: &Identity, patch: &Value) -> 
 }
 
 /// Adds a service account token to a Secret.
-fn sign_token(leading: &LeaderContext, mut secret: Value, account: &str, account_uid: &str) -> Value {
-    let token = leading.api.account_token(&secret, account, account_uid);
+fn sign_token(leader: &LeaderContext, mut secret: Value, account: &str, account_uid: &str) -> Value {
+    let token = leader.api.account_token(&secret, account, account_uid);
     secret["data"]["token"] = base64::engine::general_purpose::STANDARD.encode(token).into();
     secret
 }

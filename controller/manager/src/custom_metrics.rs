@@ -10,21 +10,22 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval between checks for new queries.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(leading: LeaderContext) -> TaskResult {
-    let mut revision = leading.view.revision.clone();
-    let mut active = BTreeSet::new();
+pub async fn run(leader: LeaderContext) -> TaskResult {
+    let mut revision = leader.view.revision.clone();
+    let mut active_queries = BTreeSet::new();
     let mut fetched_at = Instant::now();
 
     loop {
-        let needed = skiff_reconcile::queries(&leading.view.read(), &leading.api.usage());
-        if needed != active || !needed.is_empty() && fetched_at.elapsed() >= REFRESH_INTERVAL {
-            leading.api.fetch_custom_metrics(needed.clone()).await;
-            active = needed;
+        let queries = skiff_reconcile::queries(&leader.view.read(), &leader.api.usage());
+        let is_refresh_due = !queries.is_empty() && fetched_at.elapsed() >= REFRESH_INTERVAL;
+        if queries != active_queries || is_refresh_due {
+            leader.api.fetch_custom_metrics(queries.clone()).await;
+            active_queries = queries;
             fetched_at = Instant::now();
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
         // With no active queries, only a cluster change can add one.
-        if active.is_empty() {
+        if active_queries.is_empty() {
             revision.changed().await?;
         }
     }

@@ -11,7 +11,7 @@ use skiff_types::meta::format_time;
 use tracing::field::display;
 
 /// Reasons of the events of a failover or an eviction. They are logged too, because events expire.
-const LOGGED: [&str; 4] = ["Preempted", "SpareCreated", "SpareRemoved", "TaintManagerEviction"];
+const LOGGED_REASONS: [&str; 4] = ["Preempted", "SpareCreated", "SpareRemoved", "TaintManagerEviction"];
 
 /// Correlates the events of one leadership term: duplicates are counted, and floods about one object are dropped.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub struct Recorder {
 impl Recorder {
     /// Writes an event. Failures are not retried.
     pub async fn record(&self, client: &Client, note: &EventNote, source: &str) {
-        let about = EventKey {
+        let key = EventKey {
             uid: note.uid.clone(),
             name: note.key.name.clone(),
             field_path: String::new(),
@@ -31,8 +31,8 @@ impl Recorder {
         };
         let now_ms = u64::try_from(client.outside().now().as_millisecond()).unwrap_or(0);
         let correlated = {
-            let mut events = self.correlated.lock();
-            events.take(about, note.message.clone(), now_ms)
+            let mut correlator = self.correlated.lock();
+            correlator.take(key, note.message.clone(), now_ms)
         };
 
         log(note, correlated.as_ref().is_some_and(|event| event.count == 1));
@@ -48,7 +48,7 @@ fn log(note: &EventNote, is_new: bool) {
     let pod = (kind == "Pod").then_some(display(key));
     let name = pod.is_none().then_some(display(key));
 
-    if LOGGED.contains(reason) || note.warning && is_new {
+    if LOGGED_REASONS.contains(reason) || note.warning && is_new {
         tracing::info!(kind = &**kind, pod, name, reason, "{}", message.replace('\n', " "));
     } else {
         tracing::debug!(kind = &**kind, pod, name, reason, "{}", message.replace('\n', " "));
@@ -70,7 +70,8 @@ pub async fn record_once(client: &Client, note: &EventNote, source: &str) {
 async fn write(client: &Client, note: &EventNote, source: &str, correlated: Correlated) {
     let now = format_time(client.outside().now());
     let namespace = if note.key.namespace.is_empty() { "default" } else { &note.key.namespace };
-    let first = jiff::Timestamp::from_millisecond(i64::try_from(correlated.first_ms).unwrap_or(0)).map(format_time);
+    let first_seen =
+        jiff::Timestamp::from_millisecond(i64::try_from(correlated.first_ms).unwrap_or(0)).map(format_time);
 
     let event = json!({
         "apiVersion": "v1", "kind": "Event",
@@ -81,7 +82,7 @@ async fn write(client: &Client, note: &EventNote, source: &str, correlated: Corr
         },
         "reason": note.reason, "message": correlated.message, "type": if note.warning { "Warning" } else { "Normal" },
         "source": {"component": source}, "reportingComponent": source, "reportingInstance": "",
-        "firstTimestamp": first.unwrap_or_else(|_| now.clone()), "lastTimestamp": now, "count": correlated.count,
+        "firstTimestamp": first_seen.unwrap_or_else(|_| now.clone()), "lastTimestamp": now, "count": correlated.count,
     });
 
     write_event(client, event).await;

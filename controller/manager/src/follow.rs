@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::sync::broadcast;
 
 /// The most feed events that are merged into one batch.
-const EVENTS_AT_ONCE: usize = 512;
+const BATCH_EVENTS_MAX: usize = 512;
 
 /// Starts following the store until it stops. Returns the view and its change channel.
 pub fn follow(objects: ObjectStore, disabled: Disabled) -> (SharedView, broadcast::Sender<Changes>) {
@@ -23,7 +23,7 @@ pub fn follow(objects: ObjectStore, disabled: Disabled) -> (SharedView, broadcas
 
     tasks.spawn("view", |(objects, publisher, view)| async move {
         let feed = stream::unfold(Feed::new(objects), async |mut feed| Some((feed.next().await?, feed)));
-        let feed = in_larger_batches(feed.boxed(), view);
+        let feed = coalesce(feed.boxed(), view);
         skiff_view::follow(feed, publisher, |key, work| supervise::catch_panic("view", key, work).is_ok()).await;
         Ok(())
     });
@@ -31,15 +31,15 @@ pub fn follow(objects: ObjectStore, disabled: Disabled) -> (SharedView, broadcas
 }
 
 /// Merges the batches that are ready, and pauses between them as [`pacing`] decides.
-fn in_larger_batches(feed: impl Stream<Item = FeedEvent> + Unpin, view: SharedView) -> impl Stream<Item = FeedEvent> {
-    let state = (feed.ready_chunks(EVENTS_AT_ONCE), view, None);
+fn coalesce(feed: impl Stream<Item = FeedEvent> + Unpin, view: SharedView) -> impl Stream<Item = FeedEvent> {
+    let state = (feed.ready_chunks(BATCH_EVENTS_MAX), view, None);
     let batches = stream::unfold(state, |(mut chunks, view, pause)| async move {
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
 
         let events = chunks.next().await?;
-        let has_caught_up = events.len() < EVENTS_AT_ONCE;
+        let has_caught_up = events.len() < BATCH_EVENTS_MAX;
         let changes = events.iter().filter(|event| matches!(event, FeedEvent::Object { .. })).count();
         let pause = pacing::after_changes(changes, pacing::cluster_size(&view.read())).filter(|_| has_caught_up);
         Some((stream::iter(merge_batches(events)), (chunks, view, pause)))

@@ -40,8 +40,8 @@ pub struct Candidate {
 /// Channel on which the leader publishes node liveness.
 pub type LivenessSender = Arc<watch::Sender<Arc<Liveness>>>;
 
-/// Runs the controllers whenever this server is the leader. `begin` adds other tasks that stop when the term ends.
-pub async fn run(mut candidate: Candidate, begin: impl Fn(&Tasks<LeaderContext>, LivenessSender)) -> TaskResult {
+/// Runs the controllers whenever this server is the leader. `on_lead` adds other tasks that stop when the term ends.
+pub async fn run(mut candidate: Candidate, on_lead: impl Fn(&Tasks<LeaderContext>, LivenessSender)) -> TaskResult {
     let api = candidate.api.clone();
     let mut leadership = api.store().leadership();
     // Controllers need the bootstrap RBAC roles before they can write.
@@ -64,8 +64,8 @@ pub async fn run(mut candidate: Candidate, begin: impl Fn(&Tasks<LeaderContext>,
         let liveness = Arc::new(watch::Sender::new(Arc::new(Liveness::default())));
         let tasks = Tasks::within(api.store().stop_token(), candidate.context(term, &liveness));
         let name = candidate.name.clone();
-        begin(&tasks, liveness);
-        tasks.spawn("leader-lease", move |leading| publish_leader_lease(name.clone(), leading));
+        on_lead(&tasks, liveness);
+        tasks.spawn("leader-lease", move |leader| publish_leader_lease(name.clone(), leader));
         spawn_controllers(&tasks);
 
         tokio::select! {
@@ -110,29 +110,29 @@ pub fn spawn_controllers(tasks: &Tasks<LeaderContext>) {
     for controller in CONTROLLERS {
         let name = controller.name();
         if NEED_TRUSTED_CLOCK.contains(&name) {
-            tasks.spawn(name, |leading| when_trusted(task::run(*controller, leading)));
+            tasks.spawn(name, |leader| when_trusted(task::run(*controller, leader)));
         } else {
-            tasks.spawn(name, |leading| task::run(*controller, leading));
+            tasks.spawn(name, |leader| task::run(*controller, leader));
         }
     }
 }
 
 /// Publishes the leader's name in the `skiff-leader` Lease. This is informational: Raft decides leadership.
-async fn publish_leader_lease(name: String, leading: LeaderContext) -> TaskResult {
+async fn publish_leader_lease(name: String, leader: LeaderContext) -> TaskResult {
     // Written as the API server, not as a controller.
-    let client = leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leading.term);
+    let client = leader.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leader.term);
     let leases = kinds::by_resource("coordination.k8s.io", "v1", "leases").context("Leases are not served")?;
 
-    let now = skiff_types::meta::format_micro_time(leading.api.outside().now());
+    let now = skiff_types::meta::format_micro_time(leader.api.outside().now());
     let spec = json!({"holderIdentity": name, "leaseDurationSeconds": 1, "acquireTime": now, "renewTime": now,
-        "leaseTransitions": leading.term});
+        "leaseTransitions": leader.term});
     let patch = json!({"spec": spec});
-    let mut written = client.patch(&leases, "kube-system", "skiff-leader", "", PatchType::Merge, &patch).await;
+    let mut result = client.patch(&leases, "kube-system", "skiff-leader", "", PatchType::Merge, &patch).await;
 
-    if written.as_ref().is_err_and(|status| status.code() == 404) {
+    if result.as_ref().is_err_and(|status| status.code() == 404) {
         let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": "skiff-leader", "namespace": "kube-system"}, "spec": spec});
-        written = client.create(&leases, "kube-system", lease).await;
+        result = client.create(&leases, "kube-system", lease).await;
     }
-    written.map(drop).context("writing the Lease skiff-leader")
+    result.map(drop).context("writing the Lease skiff-leader")
 }

@@ -56,7 +56,7 @@ fn text(controllers: &BTreeMap<&'static str, State>) -> String {
             controllers.iter().map(|(name, state)| (labels(&[("name", name)]), read(state) as f64)),
         )
     };
-    let times = |name: &str, help: &str, read: fn(&State) -> &Histogram| {
+    let durations = |name: &str, help: &str, read: fn(&State) -> &Histogram| {
         let buckets = |histogram: &Histogram| metrics::Buckets {
             sum: histogram.sum_seconds,
             counts: BOUNDS.into_iter().chain([f64::INFINITY]).zip(histogram.buckets).collect(),
@@ -77,8 +77,10 @@ fn text(controllers: &BTreeMap<&'static str, State>) -> String {
             state.counts.writing_plans
         }),
         scalar("skiff_controller_acting", "Keys with writes in flight.", |state| state.acting as u64),
-        times("workqueue_queue_duration_seconds", "Time that a key waits in the queue.", |state| &state.counts.queued),
-        times("workqueue_work_duration_seconds", "Time to reconcile a key, writes included.", |state| {
+        durations("workqueue_queue_duration_seconds", "Time that a key waits in the queue.", |state| {
+            &state.counts.queued
+        }),
+        durations("workqueue_work_duration_seconds", "Time to reconcile a key, writes included.", |state| {
             &state.counts.worked
         }),
     ]

@@ -22,8 +22,8 @@ const RETRY_EVERY: SignedDuration = SignedDuration::from_millis(10);
 const RETRY_BURST: SignedDuration = SignedDuration::from_secs(1);
 /// Superseded deadlines are purged when they exceed twice the number of keys by this much.
 const STALE_MAX: usize = 32;
-/// The keys for which an idle queue keeps room.
-const CAPACITY_KEPT: usize = 32;
+/// The capacity, in keys, that an idle queue retains.
+const IDLE_CAPACITY: usize = 32;
 
 /// The work queue of one controller.
 #[derive(Default)]
@@ -31,9 +31,9 @@ pub struct Queue {
     /// Each key with the time it became ready.
     ready: VecDeque<(Key, Timestamp)>,
     queued: HashSet<Key>,
-    /// May contain superseded deadlines. Only those in `due` are valid.
-    later: BinaryHeap<Reverse<(Timestamp, Key)>>,
-    due: HashMap<Key, Timestamp>,
+    /// May contain superseded deadlines. Only those in `deadlines` are valid.
+    deadline_heap: BinaryHeap<Reverse<(Timestamp, Key)>>,
+    deadlines: HashMap<Key, Timestamp>,
     failures: HashMap<Key, u32>,
     retries: RateLimiter,
 }
@@ -41,71 +41,72 @@ pub struct Queue {
 impl Queue {
     /// Appends a key. Returns false if it is already queued.
     pub fn add(&mut self, key: Key, now: Timestamp) -> bool {
-        let new = self.queued.insert(key.clone());
-        if new {
+        let is_new = self.queued.insert(key.clone());
+        if is_new {
             self.ready.push_back((key, now));
         }
-        new
+        is_new
     }
 
-    /// Schedules the key for `at`, unless it has an earlier deadline.
-    pub fn add_at(&mut self, key: Key, at: Timestamp) {
-        if self.due.get(&key).is_some_and(|sooner| *sooner <= at) {
+    /// Schedules the key for `deadline`, unless it has an earlier deadline.
+    pub fn add_at(&mut self, key: Key, deadline: Timestamp) {
+        if self.deadlines.get(&key).is_some_and(|existing| *existing <= deadline) {
             return;
         }
-        self.due.insert(key.clone(), at);
-        self.later.push(Reverse((at, key)));
+        self.deadlines.insert(key.clone(), deadline);
+        self.deadline_heap.push(Reverse((deadline, key)));
         self.purge_superseded();
     }
 
     fn purge_superseded(&mut self) {
-        if self.later.len() > self.due.len().saturating_mul(2).saturating_add(STALE_MAX) {
-            self.later = self.due.iter().map(|(key, at)| Reverse((*at, key.clone()))).collect();
+        if self.deadline_heap.len() > self.deadlines.len().saturating_mul(2).saturating_add(STALE_MAX) {
+            self.deadline_heap =
+                self.deadlines.iter().map(|(key, deadline)| Reverse((*deadline, key.clone()))).collect();
         }
     }
 
     /// Removes and returns a key whose deadline has passed.
     pub fn pop_due(&mut self, now: Timestamp) -> Option<Key> {
-        let at = self.next_due()?;
-        if at > now {
+        let deadline = self.next_due()?;
+        if deadline > now {
             return None;
         }
-        let Reverse((_, key)) = self.later.pop()?;
-        self.due.remove(&key);
+        let Reverse((_, key)) = self.deadline_heap.pop()?;
+        self.deadlines.remove(&key);
         Some(key)
     }
 
     /// The earliest deadline.
     pub fn next_due(&mut self) -> Option<Timestamp> {
         loop {
-            let Reverse((at, key)) = self.later.peek()?;
-            if self.due.get(key) == Some(at) {
-                return Some(*at);
+            let Reverse((deadline, key)) = self.deadline_heap.peek()?;
+            if self.deadlines.get(key) == Some(deadline) {
+                return Some(*deadline);
             }
-            self.later.pop();
+            self.deadline_heap.pop();
         }
     }
 
     /// Removes the oldest ready key and clears its deadline. Also returns when it became ready.
     pub fn pop(&mut self) -> Option<(Key, Timestamp)> {
-        let (key, since) = self.ready.pop_front()?;
+        let (key, ready_at) = self.ready.pop_front()?;
         self.queued.remove(&key);
-        self.due.remove(&key);
+        self.deadlines.remove(&key);
         if self.ready.is_empty() {
             self.shrink();
         }
-        Some((key, since))
+        Some((key, ready_at))
     }
 
-    /// Frees what a burst of keys has left behind.
+    /// Releases the memory that a burst of keys allocated.
     fn shrink(&mut self) {
         self.purge_superseded();
 
-        self.ready.shrink_to(CAPACITY_KEPT);
-        self.queued.shrink_to(CAPACITY_KEPT);
-        self.due.shrink_to(CAPACITY_KEPT.max(2 * self.due.len()));
-        if self.later.capacity() > CAPACITY_KEPT.max(4 * self.later.len()) {
-            self.later.shrink_to(2 * self.later.len());
+        self.ready.shrink_to(IDLE_CAPACITY);
+        self.queued.shrink_to(IDLE_CAPACITY);
+        self.deadlines.shrink_to(IDLE_CAPACITY.max(2 * self.deadlines.len()));
+        if self.deadline_heap.capacity() > IDLE_CAPACITY.max(4 * self.deadline_heap.len()) {
+            self.deadline_heap.shrink_to(2 * self.deadline_heap.len());
         }
     }
 
@@ -239,7 +240,7 @@ mod tests {
             for n in 0..count {
                 let key = Key::new("d", format!("{now}-{n}"));
                 queue.failed(key.clone(), at(now));
-                pauses.push(queue.due[&key].duration_since(at(now)).as_millis() as i64);
+                pauses.push(queue.deadlines[&key].duration_since(at(now)).as_millis() as i64);
             }
             pauses
         };
@@ -256,7 +257,7 @@ mod tests {
         for n in 0..100_000 {
             queue.add_at(Key::new("d", "a"), at(1_000_000 - n));
         }
-        assert!(queue.later.len() <= STALE_MAX + 2, "{}", queue.later.len());
+        assert!(queue.deadline_heap.len() <= STALE_MAX + 2, "{}", queue.deadline_heap.len());
         assert_eq!(queue.next_due(), Some(at(900_001)));
     }
 
@@ -272,8 +273,13 @@ mod tests {
 
         assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 5000);
 
-        let room = [queue.ready.capacity(), queue.queued.capacity(), queue.due.capacity(), queue.later.capacity()];
-        assert!(room.iter().all(|keys| *keys <= 2 * CAPACITY_KEPT), "{room:?}");
+        let room = [
+            queue.ready.capacity(),
+            queue.queued.capacity(),
+            queue.deadlines.capacity(),
+            queue.deadline_heap.capacity(),
+        ];
+        assert!(room.iter().all(|keys| *keys <= 2 * IDLE_CAPACITY), "{room:?}");
         assert_eq!(queue.pop_due(at(1)), Some(Key::new("d", "stays")));
     }
 }

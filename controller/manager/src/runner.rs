@@ -22,7 +22,7 @@ use skiff_view::Key;
 use std::collections::{BTreeMap, HashMap};
 
 /// Maximum number of keys per controller with writes in flight.
-const ACTING_MAX: usize = 64;
+const IN_FLIGHT_KEYS_MAX: usize = 64;
 
 /// The result of a key's writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Outcome {
     pub failed: bool,
 }
 
-struct Busy {
+struct BusyKey {
     phase: Phase,
     /// The key was added again while busy.
     should_requeue: bool,
@@ -51,7 +51,7 @@ enum Phase {
 #[derive(Default)]
 pub struct Runner {
     queue: Queue,
-    busy: HashMap<Key, Busy>,
+    busy: HashMap<Key, BusyKey>,
     acting: usize,
     /// Keys waiting for the view, by required revision.
     waiting: BTreeMap<u64, Vec<Key>>,
@@ -84,14 +84,14 @@ impl Runner {
             self.add(key, now);
         }
 
-        if self.acting >= ACTING_MAX {
+        if self.acting >= IN_FLIGHT_KEYS_MAX {
             return None;
         }
 
-        let (key, since) = self.queue.pop()?;
-        self.busy.insert(key.clone(), Busy { phase: Phase::Planning, should_requeue: false, since: now });
+        let (key, ready_at) = self.queue.pop()?;
+        self.busy.insert(key.clone(), BusyKey { phase: Phase::Planning, should_requeue: false, since: now });
         self.counts.plans += 1;
-        self.counts.queued.observe(now.duration_since(since));
+        self.counts.queued.observe(now.duration_since(ready_at));
 
         Some(key)
     }
@@ -101,14 +101,14 @@ impl Runner {
         self.queue.succeeded(key);
         self.requeue_at(key, again_at);
         self.observe(key, now);
-        self.free(key, now);
+        self.mark_idle(key, now);
     }
 
     /// Records that planning failed.
     pub fn failed(&mut self, key: &Key, now: Timestamp) {
         self.retry(key, now);
         self.observe(key, now);
-        self.free(key, now);
+        self.mark_idle(key, now);
     }
 
     /// Records that the plan's writes have started.
@@ -137,7 +137,7 @@ impl Runner {
         }
 
         if outcome.revision <= self.revision || bug!("plans_from_an_old_view") {
-            self.free(key, now);
+            self.mark_idle(key, now);
         } else {
             self.waiting.entry(outcome.revision).or_default().push(key.clone());
         }
@@ -150,7 +150,7 @@ impl Runner {
             && *first.key() <= self.revision
         {
             for key in first.remove().iter() {
-                self.free(key, now);
+                self.mark_idle(key, now);
             }
         }
     }
@@ -170,9 +170,9 @@ impl Runner {
         (self.queue.len(), self.acting)
     }
 
-    fn requeue_at(&mut self, key: &Key, at: Option<Timestamp>) {
-        if let Some(at) = at.filter(|_| !bug!("look_again_forgotten")) {
-            self.queue.add_at(key.clone(), at);
+    fn requeue_at(&mut self, key: &Key, deadline: Option<Timestamp>) {
+        if let Some(deadline) = deadline.filter(|_| !bug!("look_again_forgotten")) {
+            self.queue.add_at(key.clone(), deadline);
         }
     }
 
@@ -191,7 +191,7 @@ impl Runner {
     }
 
     /// Marks the key idle, and requeues it if it was added while busy.
-    fn free(&mut self, key: &Key, now: Timestamp) {
+    fn mark_idle(&mut self, key: &Key, now: Timestamp) {
         if self.busy.remove(key).is_some_and(|busy| busy.should_requeue) {
             self.add(key.clone(), now);
         }
@@ -300,7 +300,7 @@ mod tests {
             begun
         };
         let first = begin(&mut runner);
-        assert_eq!((first.len(), runner.load()), (ACTING_MAX, (200 - ACTING_MAX, ACTING_MAX)));
+        assert_eq!((first.len(), runner.load()), (IN_FLIGHT_KEYS_MAX, (200 - IN_FLIGHT_KEYS_MAX, IN_FLIGHT_KEYS_MAX)));
         runner.wrote(&first[0], Outcome { revision: 9, failed: false }, now);
         assert_eq!(begin(&mut runner).len(), 1, "one that waits for the view acts no longer");
     }

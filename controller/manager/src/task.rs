@@ -26,24 +26,24 @@ struct Task {
     controller: &'static dyn Controller,
     worker: Worker,
     writes: JoinSet<(Key, Outcome)>,
-    resync: Instant,
+    resync_at: Instant,
     /// The time spent on plans since the queue was last empty.
-    planning: Duration,
+    planning_time: Duration,
 }
 
 /// Runs one controller while this server is leader.
-pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) -> TaskResult {
+pub async fn run(controller: &'static dyn Controller, leader: LeaderContext) -> TaskResult {
     let mut clock = ClockSteps::subscribe();
-    let mut changes_rx = leading.changes.subscribe();
-    let mut revision = leading.view.revision.clone();
-    leading.wait_for_view().await?;
+    let mut changes_rx = leader.changes.subscribe();
+    let mut revision = leader.view.revision.clone();
+    leader.wait_for_view().await?;
 
     let (reporter, counts) = Reporter::begin(controller.name());
-    let environment = leading.api.outside().clone();
-    let view = leading.view.clone();
-    let worker = Worker::new(controller, leading, WRITES_MAX, counts);
+    let environment = leader.api.outside().clone();
+    let view = leader.view.clone();
+    let worker = Worker::new(controller, leader, WRITES_MAX, counts);
     let mut task =
-        Task { controller, worker, writes: JoinSet::new(), resync: Instant::now(), planning: Duration::ZERO };
+        Task { controller, worker, writes: JoinSet::new(), resync_at: Instant::now(), planning_time: Duration::ZERO };
     task.resync_all();
     loop {
         loop {
@@ -54,8 +54,8 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) ->
                 Err(TryRecvError::Closed) => return Ok(()),
             }
         }
-        while let Some(written) = task.writes.try_join_next() {
-            task.wrote(written);
+        while let Some(result) = task.writes.try_join_next() {
+            task.wrote(result);
         }
         if clock.take().is_some() {
             // A plan would take the step for elapsed time, and evict the pods of a node that was lost seconds ago.
@@ -69,27 +69,27 @@ pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) ->
             continue;
         }
 
-        let pause = pacing::after_planning(std::mem::take(&mut task.planning), pacing::cluster_size(&view.read()));
+        let pause = pacing::after_planning(std::mem::take(&mut task.planning_time), pacing::cluster_size(&view.read()));
         let is_drained = task.worker.load().0 == 0;
         if let Some(pause) = pause.filter(|_| is_drained) {
             tokio::time::sleep(pause).await;
         }
 
-        let due = task.worker.next_due().map(|at| {
+        let wake_at = task.worker.next_due().map(|deadline| {
             // A past deadline fires at once. The wait is capped at the resync interval.
-            let wait = Duration::try_from(at.duration_since(environment.now())).unwrap_or(Duration::ZERO);
+            let wait = Duration::try_from(deadline.duration_since(environment.now())).unwrap_or(Duration::ZERO);
             Instant::now() + wait.min(RESYNC)
         });
-        let due = due.map_or(task.resync, |due| due.min(task.resync));
+        let wake_at = wake_at.map_or(task.resync_at, |wake_at| wake_at.min(task.resync_at));
         tokio::select! {
             received = changes_rx.recv() => match received {
                 Ok(changes) => task.on_changes(&changes),
                 Err(RecvError::Lagged(_)) => task.resync_all(),
                 Err(RecvError::Closed) => return Ok(()),
             },
-            Some(written) = task.writes.join_next() => task.wrote(written),
+            Some(result) = task.writes.join_next() => task.wrote(result),
             changed = revision.changed(), if task.worker.is_waiting() => changed?,
-            () = sleep_until(due) => if Instant::now() >= task.resync { task.resync_all() },
+            () = sleep_until(wake_at) => if Instant::now() >= task.resync_at { task.resync_all() },
         }
     }
 }
@@ -98,21 +98,21 @@ impl Task {
     fn on_changes(&mut self, changes: &Changes) {
         match (self.worker.on_changes(changes), changes) {
             (Ok(()), Changes::These(_)) => {}
-            (Ok(()), Changes::Everything) => self.resync = Instant::now() + RESYNC,
-            (Err(NeedsResync), _) => self.resync = self.resync.min(Instant::now() + RESYNC_AFTER_ERROR),
+            (Ok(()), Changes::Everything) => self.resync_at = Instant::now() + RESYNC,
+            (Err(NeedsResync), _) => self.resync_at = self.resync_at.min(Instant::now() + RESYNC_AFTER_ERROR),
         }
     }
 
     fn resync_all(&mut self) {
         let wait = if self.worker.resync_all().is_ok() { RESYNC } else { RESYNC_AFTER_ERROR };
-        self.resync = Instant::now() + wait;
+        self.resync_at = Instant::now() + wait;
     }
 
     /// Plans the next keys. Returns true if more may be ready.
     fn plan(&mut self) -> bool {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let (work, has_more) = self.worker.plan();
-        self.planning += begun.elapsed();
+        self.planning_time += started_at.elapsed();
 
         for work in work {
             self.writes.spawn(tasks::inherit(async move {
@@ -123,8 +123,8 @@ impl Task {
         has_more
     }
 
-    fn wrote(&mut self, written: Result<(Key, Outcome), JoinError>) {
-        match written {
+    fn wrote(&mut self, result: Result<(Key, Outcome), JoinError>) {
+        match result {
             Ok((key, outcome)) => self.worker.wrote(&key, outcome),
             // Only this task can abort its writes, and their panics are caught.
             Err(error) => {

@@ -13,13 +13,13 @@ use skiff_view::{Changes, Key};
 use tracing::Instrument as _;
 
 /// Keys planned in one batch before the task reads changes again and yields.
-const PLANS_AT_ONCE: usize = 32;
+const BATCH_PLANS_MAX: usize = 32;
 /// Maximum concurrent writes per controller, across all keys.
 pub const WRITES_MAX: usize = 128;
 
 /// One controller in one term.
 pub struct Worker {
-    writing: WriteContext,
+    write_context: WriteContext,
     runner: Runner,
 }
 
@@ -29,26 +29,27 @@ pub struct NeedsResync;
 
 /// A plan that is ready to execute.
 pub struct Work {
-    writing: WriteContext,
+    write_context: WriteContext,
     pub key: Key,
     pub actions: Vec<Action>,
 }
 
 impl Work {
     /// Creates work that executes the key's actions sequentially.
-    pub fn new(controller: &'static dyn Controller, leading: LeaderContext, key: Key, actions: Vec<Action>) -> Work {
-        Work { writing: WriteContext::new(controller, leading, 1), key, actions }
+    pub fn new(controller: &'static dyn Controller, leader: LeaderContext, key: Key, actions: Vec<Action>) -> Work {
+        Work { write_context: WriteContext::new(controller, leader, 1), key, actions }
     }
 
     /// Executes the writes. A panic counts as a failure with an unknown outcome, and the key is planned again from the
     /// latest state.
     pub async fn execute(&self) -> Outcome {
-        let name = self.writing.controller.name();
+        let name = self.write_context.controller.name();
         let key = &self.key;
         let writes =
-            execute_plan(&self.writing, key, &self.actions).instrument(tracing::debug_span!("reconcile", %key));
+            execute_plan(&self.write_context, key, &self.actions).instrument(tracing::debug_span!("reconcile", %key));
         let outcome = supervise::catch_panic_async(name, key, writes).await;
-        outcome.unwrap_or_else(|_| Outcome { revision: self.writing.leading.api.store().revision(), failed: true })
+        outcome
+            .unwrap_or_else(|_| Outcome { revision: self.write_context.leading.api.store().revision(), failed: true })
     }
 }
 
@@ -56,15 +57,15 @@ impl Worker {
     /// Creates a worker with no keys and at most `writes_max` concurrent writes. Counters continue from `counts`.
     pub fn new(
         controller: &'static dyn Controller,
-        leading: LeaderContext,
+        leader: LeaderContext,
         writes_max: usize,
         counts: Counts,
     ) -> Worker {
-        Worker { writing: WriteContext::new(controller, leading, writes_max), runner: Runner::with_counts(counts) }
+        Worker { write_context: WriteContext::new(controller, leader, writes_max), runner: Runner::with_counts(counts) }
     }
 
     fn now(&self) -> Timestamp {
-        self.writing.leading.api.outside().now()
+        self.write_context.leading.api.outside().now()
     }
 
     /// Enqueues the keys affected by `changes`.
@@ -76,7 +77,7 @@ impl Worker {
             return if bug!("missed_news_forgotten") { Ok(()) } else { self.resync_all() };
         };
 
-        let controller = self.writing.controller;
+        let controller = self.write_context.controller;
         let reads = controller.reads();
         let mut relevant = changes.iter().filter(|change| reads.matches(&change.resource)).peekable();
         if relevant.peek().is_none() {
@@ -84,7 +85,7 @@ impl Worker {
         }
 
         let now = self.now();
-        let view = self.writing.leading.view.read();
+        let view = self.write_context.leading.view.read();
         let mut result = Ok(());
         for change in relevant {
             match supervise::catch_panic(controller.name(), &change.key, || controller.keys(&view, change)) {
@@ -104,9 +105,9 @@ impl Worker {
     /// # Errors
     /// The keys could not be listed.
     pub fn resync_all(&mut self) -> Result<(), NeedsResync> {
-        let controller = self.writing.controller;
+        let controller = self.write_context.controller;
         let now = self.now();
-        let view = self.writing.leading.view.read();
+        let view = self.write_context.leading.view.read();
         let keys = supervise::catch_panic(controller.name(), &"all keys", || controller.all(&view))
             .map_err(|_| NeedsResync)?;
         for key in keys {
@@ -118,27 +119,27 @@ impl Worker {
     /// Plans the next keys from the current view. Returns the work to execute and whether more keys may be ready.
     pub fn plan(&mut self) -> (Vec<Work>, bool) {
         let mut work = Vec::new();
-        let leading = self.writing.leading.clone();
-        let view = leading.view.read();
-        let usage = leading.api.usage();
+        let leader = self.write_context.leading.clone();
+        let view = leader.view.read();
+        let usage = leader.api.usage();
         // Read liveness after the view. A recovered node gets a fencing lease only once the view shows it untainted
         // (`skiff_fleet::Renewals`), so no node counted as lost here holds one.
-        let liveness = leading.liveness.borrow().clone();
-        if view.revision < leading.from_revision && !bug!("begins_with_an_old_view") {
+        let liveness = leader.liveness.borrow().clone();
+        if view.revision < leader.from_revision && !bug!("begins_with_an_old_view") {
             return (work, false);
         }
 
         self.runner.reached(view.revision, self.now());
-        for _ in 0..PLANS_AT_ONCE {
+        for _ in 0..BATCH_PLANS_MAX {
             let now = self.now();
-            let controller = self.writing.controller;
+            let controller = self.write_context.controller;
             let Some(key) = self.runner.next(now) else { return (work, false) };
             let context = Context {
                 view: &view,
                 now,
-                settings: &leading.settings,
+                settings: &leader.settings,
                 liveness: &liveness,
-                reached: &*leading.reached,
+                reached: &*leader.reached,
                 usage: &usage,
             };
 
@@ -156,7 +157,7 @@ impl Worker {
 
             tracing::debug!(%key, actions = actions.len(), revision = view.revision, "the state differs from the desired one");
             self.runner.start_writes(&key, again_at);
-            work.push(Work { writing: self.writing.clone(), key, actions });
+            work.push(Work { write_context: self.write_context.clone(), key, actions });
         }
         (work, true)
     }
