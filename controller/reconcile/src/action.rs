@@ -123,9 +123,9 @@ impl Plan {
     pub fn push(&mut self, action: Action) {
         self.actions.push(action);
     }
-    /// Requeues the key at `at`, unless an earlier time is set.
-    pub fn requeue_at(&mut self, at: Timestamp) {
-        self.again_at = Some(self.again_at.map_or(at, |earlier| earlier.min(at)));
+    /// Requeues the key at `deadline`, unless an earlier time is set.
+    pub fn requeue_at(&mut self, deadline: Timestamp) {
+        self.again_at = Some(self.again_at.map_or(deadline, |earlier| earlier.min(deadline)));
     }
 }
 
@@ -183,6 +183,6 @@ pub(crate) fn value(object: &impl Serialize) -> Value {
     skiff_json::to_value(object).unwrap_or(Value::Null)
 }
 
-pub(crate) fn time(at: Timestamp) -> Time {
-    Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
+pub(crate) fn time(timestamp: Timestamp) -> Time {
+    Time(Timestamp::from_second(timestamp.as_second()).unwrap_or(timestamp))
 }

@@ -23,35 +23,35 @@ fn delay(failures: i32) -> SignedDuration {
 }
 
 /// The earliest time to replace a terminated pod. None means now, as for a pod that outlived its backoff.
-pub fn waits_until(ended: &Pod, now: Timestamp) -> Option<Timestamp> {
+pub fn waits_until(terminated: &Pod, now: Timestamp) -> Option<Timestamp> {
     // Ignore a creation time in the future.
-    let created_at = ended.created.filter(|created_at| *created_at <= now)?;
-    Some(after(created_at, delay(ended.failures_before))).filter(|until| *until > now)
+    let created_at = terminated.created.filter(|created_at| *created_at <= now)?;
+    Some(after(created_at, delay(terminated.failures_before))).filter(|until| *until > now)
 }
 
 /// The consecutive failure count for this pod's replacement.
-pub fn failures(ended: &Pod, now: Timestamp) -> i32 {
+pub fn failures(terminated: &Pod, now: Timestamp) -> i32 {
     // An old or long-lived pod resets the backoff.
-    let is_recent = ended.created.is_some_and(|created_at| now < after(created_at, BACKOFF_MAX * 2));
-    if is_recent { ended.failures_before.saturating_add(1) } else { 0 }
+    let is_recent = terminated.created.is_some_and(|created_at| now < after(created_at, BACKOFF_MAX * 2));
+    if is_recent { terminated.failures_before.saturating_add(1) } else { 0 }
 }
 
 /// For interchangeable pods, the failure counts of slots that have no replacement yet, highest first. New pods inherit
 /// these counts, and any others start at zero.
-pub fn open(ended: &[Arc<Pod>], active: &[Arc<Pod>], now: Timestamp) -> Vec<i32> {
+pub fn open(terminated: &[Arc<Pod>], active: &[Arc<Pod>], now: Timestamp) -> Vec<i32> {
     let mut slots = BTreeMap::<i32, usize>::new();
-    for pod in ended {
+    for pod in terminated {
         *slots.entry(failures(pod, now)).or_default() += 1;
     }
 
-    for pod in ended.iter().chain(active) {
+    for pod in terminated.iter().chain(active) {
         if let Some(count) = slots.get_mut(&pod.failures_before) {
             *count = count.saturating_sub(1);
         }
     }
 
-    let open = slots.into_iter().rev().filter(|(failures, _)| *failures > 0);
-    open.flat_map(|(failures, count)| std::iter::repeat_n(failures, count)).collect()
+    let unfilled = slots.into_iter().rev().filter(|(failures, _)| *failures > 0);
+    unfilled.flat_map(|(failures, count)| std::iter::repeat_n(failures, count)).collect()
 }
 
 /// Annotates a new pod with the number of earlier failures.

@@ -3,17 +3,17 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-/// Returns `at + wait`, saturating at the limits of `Timestamp`.
-pub fn after(at: Timestamp, wait: SignedDuration) -> Timestamp {
-    at.checked_add(wait).unwrap_or(if wait.is_negative() { Timestamp::MIN } else { Timestamp::MAX })
+/// Returns `time + duration`, saturating at the limits of `Timestamp`.
+pub fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
+    time.checked_add(duration).unwrap_or(if duration.is_negative() { Timestamp::MIN } else { Timestamp::MAX })
 }
 
 /// The most by which the clocks of working machines differ.
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// Whether the time of a past event was recorded by a clock that was ahead. Waiting for it could take years.
-pub fn is_from_future(at: Timestamp, now: Timestamp) -> bool {
-    at > after(now, SKEW_MAX)
+pub fn is_from_future(time: Timestamp, now: Timestamp) -> bool {
+    time > after(now, SKEW_MAX)
 }
 
 #[cfg(test)]

@@ -41,14 +41,15 @@ impl Controller for Credentials {
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(secret) = context.view.secrets.get(key) else { return plan };
-        let Some(written) = credential(secret).filter(|_| !secret.identity.deleting) else { return plan };
+        let Some(stored) = credential(secret).filter(|_| !secret.identity.deleting) else { return plan };
 
         let accounts = Resource::new("", "v1", "serviceaccounts");
-        let account = context.view.identity_at(&accounts, &Key::new(&key.namespace, &written.account));
+        let account = context.view.identity_at(&accounts, &Key::new(&key.namespace, &stored.account));
         let uid = account.map(|account| account.uid.clone()).unwrap_or_default();
-        let expected_uid = &written.account_uid;
+        let expected_uid = &stored.account_uid;
         // A recreated ServiceAccount with the same name does not inherit the Secret.
-        if uid.is_empty() || !expected_uid.is_empty() && *expected_uid != uid {
+        let is_recreated = !expected_uid.is_empty() && *expected_uid != uid;
+        if uid.is_empty() || is_recreated {
             plan.push(Action::Delete {
                 resource: resource(),
                 key: key.clone(),
@@ -60,25 +61,21 @@ impl Controller for Credentials {
             return plan;
         }
 
-        let ca = if context.settings.ca.is_empty() { &written.ca } else { &context.settings.ca };
-        let wanted = Credential {
-            account_uid: uid.clone(),
-            namespace: key.namespace.clone(),
-            ca: ca.clone(),
-            ..written.clone()
-        };
+        let ca = if context.settings.ca.is_empty() { &stored.ca } else { &context.settings.ca };
+        let desired =
+            Credential { account_uid: uid.clone(), namespace: key.namespace.clone(), ca: ca.clone(), ..stored.clone() };
 
         let text = |text: &str| json!(ByteString(text.into()));
-        let data = json!({"namespace": text(&wanted.namespace)});
+        let data = json!({"namespace": text(&desired.namespace)});
         let mut patch = json!({"metadata": {"annotations": {ACCOUNT_UID: uid}}, "data": data});
         if !context.settings.ca.is_empty() {
             patch["data"]["ca.crt"] = text(ca);
         }
 
         let object = secret.identity.clone();
-        if !written.has_token {
-            plan.push(Action::Sign { object, patch, account: wanted.account, account_uid: uid });
-        } else if wanted != *written {
+        if !stored.has_token {
+            plan.push(Action::Sign { object, patch, account: desired.account, account_uid: uid });
+        } else if desired != *stored {
             plan.push(Action::Change { object, patch });
         }
         plan

@@ -20,8 +20,8 @@ impl Controller for Ephemeral {
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         if change.resource.plural == "pods" {
-            let has_any = view.pods.get(&change.key).is_some_and(|pod| !pod.ephemeral.is_empty());
-            return has_any.then(|| change.key.clone()).into_iter().collect();
+            let has_ephemeral_volumes = view.pods.get(&change.key).is_some_and(|pod| !pod.ephemeral.is_empty());
+            return has_ephemeral_volumes.then(|| change.key.clone()).into_iter().collect();
         }
         let pods = change.gone.then(|| view.pods_with_claim(&change.key)).into_iter().flatten();
         pods.filter(|(_, pod)| !pod.ephemeral.is_empty()).map(|(key, _)| key.clone()).collect()

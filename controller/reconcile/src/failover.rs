@@ -88,7 +88,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         (_, false) => Failover::Wait,
     };
 
-    let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
+    let mode = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
         Some(explicit) => explicit,
         None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
             return Policy::Wait(Wait::Stays);
@@ -102,7 +102,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
         return Policy::Wait(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
     }
 
-    match chosen {
+    match mode {
         Failover::Wait => Policy::Wait(Wait::NotOptedIn),
         Failover::Fence if tolerates_forever(pod, "NoExecute") => Policy::Wait(Wait::Stays),
         Failover::Fence if !view.nodes.values().any(|node| could_move_to(pod, node)) => Policy::Wait(Wait::NoOtherNode),
@@ -166,7 +166,7 @@ fn could_move_to(pod: &Pod, node: &Node) -> bool {
     let affinity = pod.spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
 
-    let repels = |taint: &Taint| {
+    let is_untolerated = |taint: &Taint| {
         taint.effect != "PreferNoSchedule"
             && !taint.key.starts_with("node.kubernetes.io/")
             && !pod.spec.tolerations.iter().any(|toleration| tolerates(toleration, taint))
@@ -177,7 +177,7 @@ fn could_move_to(pod: &Pod, node: &Node) -> bool {
         && required.is_none_or(|selector| {
             selector.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(name, labels))
         })
-        && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
+        && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(is_untolerated)
 }
 
 #[cfg(test)]

@@ -130,24 +130,26 @@ struct ConditionUpdate {
 
 /// Reports the remaining content and finalizers in the namespace's status.
 fn report_remaining(context: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>], plan: &mut Plan) {
-    let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
-    let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut resource_counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut finalizer_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for object in content {
         let Resource { group, plural, .. } = &*object.resource;
         let name = if group.is_empty() { plural.clone() } else { format!("{plural}.{group}") };
-        *kinds.entry(name).or_default() += 1;
+        *resource_counts.entry(name).or_default() += 1;
         for finalizer in object.finalizers.iter() {
-            *holders.entry(finalizer).or_default() += 1;
+            *finalizer_counts.entry(finalizer).or_default() += 1;
         }
     }
 
     let list = |items: Vec<String>| items.join(", ");
-    let remaining = list(kinds.iter().map(|(kind, count)| format!("{kind}. has {count} resource instances")).collect());
-    let held = list(holders.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect());
-    let (status, reason, message) = match held.as_str() {
+    let remaining =
+        list(resource_counts.iter().map(|(kind, count)| format!("{kind}. has {count} resource instances")).collect());
+    let finalizers =
+        list(finalizer_counts.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect());
+    let (status, reason, message) = match finalizers.as_str() {
         "" => ("False", "ContentHasNoFinalizers", "All content-preserving finalizers finished".to_string()),
-        held => {
-            let message = format!("Some content in the namespace has finalizers remaining: {held}");
+        finalizers => {
+            let message = format!("Some content in the namespace has finalizers remaining: {finalizers}");
             ("True", "SomeFinalizersRemain", message)
         }
     };

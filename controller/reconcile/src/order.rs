@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 /// The object that an action changes. None for events and for objects with a generated name.
 fn object(action: &Action) -> Option<(Resource, Key)> {
-    let named = |object: &skiff_json::Value| {
+    let key_of = |object: &skiff_json::Value| {
         let text_of = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         Some(Key::new(text_of("namespace"), text_of("name"))).filter(|key| !key.name.is_empty())
     };
     match action {
         Action::Create { resource, object, .. } | Action::Update { resource, object, .. } => {
-            Some((resource.clone(), named(object)?))
+            Some((resource.clone(), key_of(object)?))
         }
         Action::Patch { resource, key, .. } | Action::Delete { resource, key, .. } => {
             Some((resource.clone(), key.clone()))
@@ -22,7 +22,7 @@ fn object(action: &Action) -> Option<(Resource, Key)> {
         Action::Change { object, .. } | Action::Conditions { object, .. } | Action::Sign { object, .. } => {
             Some((Resource::clone(&object.resource), Key::clone(&object.key)))
         }
-        Action::Finalize { object } => Some((Resource::new("", "v1", "namespaces"), named(object)?)),
+        Action::Finalize { object } => Some((Resource::new("", "v1", "namespaces"), key_of(object)?)),
         Action::Event(_) | Action::UniqueEvent(_) => None,
     }
 }
@@ -36,22 +36,25 @@ fn is_barrier(action: &Action) -> bool {
 /// the first failure. An event joins the chain of the preceding write.
 pub fn chains(actions: &[Action]) -> Vec<Vec<&Action>> {
     let mut chains: Vec<Vec<&Action>> = Vec::new();
-    let mut known = BTreeMap::new();
-    let mut last = None;
-    let mut rest = None;
+    let mut chain_by_object = BTreeMap::new();
+    let mut last_chain = None;
+    let mut barrier_chain = None;
     for action in actions {
-        let own_target = || match action {
-            Action::Event(_) => last,
-            _ => object(action).map(|object| *known.entry(object).or_insert(chains.len())),
+        let chain = match action {
+            _ if barrier_chain.is_some() => barrier_chain,
+            Action::Event(_) => last_chain,
+            _ => object(action).map(|object| *chain_by_object.entry(object).or_insert(chains.len())),
         };
-        let chain = rest.or_else(own_target).unwrap_or(chains.len());
+        let chain = chain.unwrap_or(chains.len());
 
         match chains.get_mut(chain) {
             Some(chain) => chain.push(action),
             None => chains.push(vec![action]),
         }
-        last = Some(chain);
-        rest = rest.or_else(|| last.filter(|_| is_barrier(action)));
+        last_chain = Some(chain);
+        if barrier_chain.is_none() && is_barrier(action) {
+            barrier_chain = last_chain;
+        }
     }
     chains
 }

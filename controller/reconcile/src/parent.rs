@@ -40,9 +40,9 @@ impl Workload {
     }
 
     /// The keys affected by a change: the object's current and former controllers. For an orphaned pod, the keys that
-    /// `fit` returns for its labels.
-    pub fn affected_keys(&self, view: &View, change: &Change, fit: impl Fn(&Labels) -> Vec<Key>) -> Vec<Key> {
-        let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
+    /// `adopters` returns for its labels.
+    pub fn affected_keys(&self, view: &View, change: &Change, adopters: impl Fn(&Labels) -> Vec<Key>) -> Vec<Key> {
+        let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|identity| identity.owners.iter());
         let controllers = owners.filter(|owner| owner.controller && owner.kind == self.kind);
         let mut keys: Vec<_> = controllers.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
 
@@ -52,7 +52,7 @@ impl Workload {
             && change.resource.plural == "pods"
             && let Some(pod) = view.pods.get(&change.key)
         {
-            keys.extend(fit(&pod.labels));
+            keys.extend(adopters(&pod.labels));
         }
 
         keys.dedup();
@@ -118,12 +118,12 @@ impl<'a> Parent<'a> {
     }
 
     /// Returns the matching pods that it controls or adopts now, and releases those that no longer match.
-    pub fn claim(self, view: &View, fits: impl Fn(&Pod) -> bool, plan: &mut Plan) -> Vec<Arc<Pod>> {
+    pub fn claim(self, view: &View, is_selected: impl Fn(&Pod) -> bool, plan: &mut Plan) -> Vec<Arc<Pod>> {
         let controlled = view.pods_of(self.uid()).filter(|(pod, _)| pod.namespace == self.namespace());
 
         let mut claimed = Vec::new();
         for (_, pod) in controlled.chain(view.orphans(self.namespace())) {
-            match claim(self.uid(), self.is_deleting(), &pod.identity, fits(pod)) {
+            match claim(self.uid(), self.is_deleting(), &pod.identity, is_selected(pod)) {
                 Claim::Ours => claimed.push(pod.clone()),
                 // A terminated pod is useless, but it may block another pod with the same name.
                 Claim::Adopt if !pod.is_finished() || runs_once(self.workload.kind) => {
@@ -157,13 +157,13 @@ impl<'a> Parent<'a> {
             "spec": value(&template.spec),
         });
 
-        for (field, present) in [
+        for (field, content) in [
             ("labels", value(&meta.labels)),
             ("annotations", value(&meta.annotations)),
             ("finalizers", value(&meta.finalizers)),
         ] {
-            if !present.is_null() {
-                pod["metadata"][field] = present;
+            if !content.is_null() {
+                pod["metadata"][field] = content;
             }
         }
         pod

@@ -69,15 +69,15 @@ pub fn unready_reason(pod: &Pod) -> Option<&str> {
 /// Ok if the pod has been ready for `min_seconds` and every node routes to it. Otherwise, when to check again.
 pub fn availability(context: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
     let since = ready_since(pod).ok_or(None)?;
-    let at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
-    if min_seconds > 0 && at > context.now && !crate::clock::is_from_future(since, context.now) {
-        return Err(Some(at));
+    let available_at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
+    if min_seconds > 0 && available_at > context.now && !crate::clock::is_from_future(since, context.now) {
+        return Err(Some(available_at));
     }
 
     // A Service created later does not make the pod unavailable again. Times have one-second resolution, so revisions
     // break ties.
     let revision = |version: &str| version.parse::<u64>().ok();
-    let awaits = |service: &Service| {
+    let is_older_service = |service: &Service| {
         let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
         let version = service.metadata.resource_version.as_deref();
         selects(service, Some(&pod.labels))
@@ -85,7 +85,7 @@ pub fn availability(context: &Context<'_>, pod: &Pod, min_seconds: i32) -> Resul
     };
 
     let is_awaited = context.now.duration_since(since).abs() < ENDPOINT_ACK_TIMEOUT
-        && context.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
+        && context.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| is_older_service(service))
         && !(context.reached)(&pod.identity.uid);
     if is_awaited { Err(Some(after(context.now, ENDPOINT_ACK_POLL))) } else { Ok(()) }
 }
@@ -119,14 +119,14 @@ pub fn mark_disrupted(pod: &Pod, now: Timestamp, reason: &str, message: &str) ->
 
 /// Clears the `DisruptionTarget` condition.
 pub fn clear_disrupted(pod: &Pod, now: Timestamp) -> Action {
-    let no_pod = json!({
+    let condition = json!({
         "type": "DisruptionTarget",
         "status": "False",
         "reason": null,
         "message": null,
         "lastTransitionTime": time(now),
     });
-    Action::Conditions { object: pod.identity.clone(), conditions: vec![no_pod] }
+    Action::Conditions { object: pod.identity.clone(), conditions: vec![condition] }
 }
 
 /// Marks a pod as Failed on behalf of a node that cannot, so that controllers waiting for it (such as a Job) can

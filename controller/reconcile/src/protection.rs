@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 pub(crate) struct Protection;
 
-const CLAIM: &str = "kubernetes.io/pvc-protection";
-const VOLUME: &str = "kubernetes.io/pv-protection";
+const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
+const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 impl Controller for Protection {
     fn name(&self) -> &'static str {
@@ -41,8 +41,11 @@ impl Controller for Protection {
     }
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let (plural, finalizer) =
-            if key.namespace.is_empty() { ("persistentvolumes", VOLUME) } else { ("persistentvolumeclaims", CLAIM) };
+        let (plural, finalizer) = if key.namespace.is_empty() {
+            ("persistentvolumes", VOLUME_FINALIZER)
+        } else {
+            ("persistentvolumeclaims", CLAIM_FINALIZER)
+        };
         let mut plan = Plan::default();
         let Some(object) = context.view.identity_at(&Resource::new("", "v1", plural), key) else { return plan };
         let is_protected = object.finalizers.iter().any(|name| name == finalizer);
@@ -107,7 +110,7 @@ mod tests {
 
     #[test]
     fn keeps_finalizer_while_in_use() {
-        let claim = || held("PersistentVolumeClaim", "c", CLAIM, json!({}));
+        let claim = || held("PersistentVolumeClaim", "c", CLAIM_FINALIZER, json!({}));
         let pod = |node: &str| {
             let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
             object("v1", "Pod", "p", json!({"spec": {"containers": [], "nodeName": node, "volumes": volumes}}))
@@ -122,9 +125,9 @@ mod tests {
         let live = |finalizers: &[&str]| {
             vec![object("v1", "PersistentVolumeClaim", "c", json!({"metadata": {"finalizers": finalizers}}))]
         };
-        claims("it is not deleted", live(&[CLAIM]), &[]);
-        claims("it lost the finalizer", live(&[]), &[&goes[0].replace("\"x", &format!("\"{CLAIM}"))]);
-        let volume = |phase: &str| held("PersistentVolume", "v", VOLUME, json!({"status": {"phase": phase}}));
+        claims("it is not deleted", live(&[CLAIM_FINALIZER]), &[]);
+        claims("it lost the finalizer", live(&[]), &[&goes[0].replace("\"x", &format!("\"{CLAIM_FINALIZER}"))]);
+        let volume = |phase: &str| held("PersistentVolume", "v", VOLUME_FINALIZER, json!({"status": {"phase": phase}}));
         check("a volume in use", &World::of([volume("Bound")]), &Protection, "v", &[]);
         let goes = ["update persistentvolumes v metadata.finalizers=[\"x\"]"];
         check("and one that is not", &World::of([volume("Released")]), &Protection, "v", &goes);
@@ -142,7 +145,7 @@ mod tests {
             let mut world = World::of([held(
                 "PersistentVolumeClaim",
                 "p-v",
-                CLAIM,
+                CLAIM_FINALIZER,
                 json!({"metadata": {"ownerReferences": owners}}),
             )]);
 

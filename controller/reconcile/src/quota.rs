@@ -37,15 +37,15 @@ impl Controller for Quota {
         }
 
         let Some(kind) = view.kinds().by_resource(&change.resource) else { return Vec::new() };
-        let comes_or_goes = change.before.is_none() || change.after.is_none();
-        let concerns = |key: &Key, quota: &ResourceQuota| {
+        let is_created_or_deleted = change.before.is_none() || change.after.is_none();
+        let is_affected = |key: &Key, quota: &ResourceQuota| {
             *key == change.key && change.resource == resource()
                 || has_amounts(kind)
-                || comes_or_goes && limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()), kind)
+                || is_created_or_deleted && limits(quota.spec.as_ref().and_then(|spec| spec.hard.as_ref()), kind)
         };
 
         let quotas = view.resource_quotas.namespace(&change.key.namespace);
-        quotas.filter(|(key, quota)| concerns(key, quota)).map(|(key, _)| key.clone()).collect()
+        quotas.filter(|(key, quota)| is_affected(key, quota)).map(|(key, _)| key.clone()).collect()
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
@@ -64,12 +64,12 @@ impl Controller for Quota {
         let hard = object.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
         let used = count(context.view, stored_quota, &object, context.now);
         let pods = context.view.pods.namespace(&key.namespace);
-        plan.again_at = pods.filter_map(|(_, pod)| charged_until(pod)).filter(|at| *at > context.now).min();
+        plan.again_at = pods.filter_map(|(_, pod)| charged_until(pod)).filter(|deadline| *deadline > context.now).min();
 
         let zero = || Quantity::from_units(0, Format::Decimal);
         let names = hard.as_object().into_iter().flatten().map(|(name, _)| name.clone());
-        let shown: Usage = names.map(|name| (name.clone(), used.get(&name).cloned().unwrap_or_else(zero))).collect();
-        let status = json!({"hard": hard, "used": quota::as_value(&shown)});
+        let reported: Usage = names.map(|name| (name.clone(), used.get(&name).cloned().unwrap_or_else(zero))).collect();
+        let status = json!({"hard": hard, "used": quota::as_value(&reported)});
         if object.get("status") != Some(&status) {
             object["status"] = status;
             plan.push(Action::Update { resource: resource(), object, subresource: Some("status") });
@@ -95,7 +95,7 @@ fn limits(hard: Option<&BTreeMap<String, Typed>>, kind: &ServedKind) -> bool {
 
 /// The fields of an object that quota evaluation needs.
 fn quota_fields(view: &View, identity: &Identity) -> Value {
-    let known = match (&*identity.resource.group, &*identity.resource.plural) {
+    let fields = match (&*identity.resource.group, &*identity.resource.plural) {
         // The spec and the phase are sufficient.
         ("", "pods") => {
             view.pods.get(&identity.key).map(|pod| json!({"spec": &*pod.spec, "status": {"phase": &*pod.phase}}))
@@ -107,7 +107,7 @@ fn quota_fields(view: &View, identity: &Identity) -> Value {
         }
         _ => None,
     };
-    known.unwrap_or(Value::Null)
+    fields.unwrap_or(Value::Null)
 }
 
 /// A pod that is stuck terminating, as on a lost node, must not block its replacement.
@@ -119,8 +119,8 @@ fn charged_until(pod: &Pod) -> Option<Timestamp> {
 fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timestamp) -> Usage {
     let hard = stored_quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let is_limited = |name: &String| hard.is_some_and(|hard| hard.contains_key(name));
-    let amounts = |kind: &ServedKind, counted: &Value| {
-        let mut used = if kind.quota.is_in_scope(object, counted) { kind.quota.usage(counted) } else { Usage::new() };
+    let amounts = |kind: &ServedKind, charged: &Value| {
+        let mut used = if kind.quota.is_in_scope(object, charged) { kind.quota.usage(charged) } else { Usage::new() };
         used.retain(|name, _| is_limited(name));
         used
     };
@@ -137,7 +137,7 @@ fn count(view: &View, stored_quota: &ResourceQuota, object: &Value, now: Timesta
         let used = match pod {
             // Its spare is charged in its place, so that a full quota does not prevent a failover.
             Some(pod) if pod.is_suspected && policy(view, Failover::Wait, pod) == Policy::Spare => continue,
-            Some(pod) if charged_until(pod).is_some_and(|at| at <= now) => {
+            Some(pod) if charged_until(pod).is_some_and(|deadline| deadline <= now) => {
                 &amounts(kind, &json!({"spec": &*pod.spec, "status": {"phase": "Failed"}}))
             }
             // Pods of one template share their spec and usage, and there may be thousands of them.

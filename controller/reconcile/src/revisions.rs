@@ -89,18 +89,18 @@ impl<'a> Revisions<'a> {
         label: &str,
         plan: &mut Plan,
     ) -> Revision {
-        let written = value(template);
+        let template_json = value(template);
         let newest = self.revisions.last().map_or(0, |revision| revision.number);
-        if let Some(index) = self.revisions.iter().rposition(|revision| revision.template == written) {
-            let mut known = self.revisions.remove(index);
+        if let Some(index) = self.revisions.iter().rposition(|revision| revision.template == template_json) {
+            let mut existing = self.revisions.remove(index);
             if index < self.revisions.len() {
-                known.number = newest.saturating_add(1);
-                let patch = json!({"revision": known.number});
-                let key = Key::new(self.parent.namespace(), &known.name);
+                existing.number = newest.saturating_add(1);
+                let patch = json!({"revision": existing.number});
+                let key = Key::new(self.parent.namespace(), &existing.name);
                 plan.push(Action::Patch { resource: resource(), key, subresource: None, patch });
             }
-            self.revisions.push(known.clone());
-            return known;
+            self.revisions.push(existing.clone());
+            return existing;
         }
 
         let name = |hash: &str| format!("{}-{hash}", self.parent.name());
@@ -108,7 +108,7 @@ impl<'a> Revisions<'a> {
             |hash: &String| view.controller_revisions.get(&Key::new(self.parent.namespace(), name(hash))).is_none();
         let hash =
             (0..=i32::MAX).map(|collisions| template_hash(template, collisions)).find(is_free).unwrap_or_default();
-        let new = Revision { name: name(&hash), number: newest.saturating_add(1), template: written };
+        let new = Revision { name: name(&hash), number: newest.saturating_add(1), template: template_json };
         plan.push(Action::Create { resource: resource(), object: self.object(&new, template, label), announce: None });
         self.revisions.push(new.clone());
         new
@@ -143,17 +143,17 @@ impl<'a> Revisions<'a> {
         object
     }
 
-    /// Deletes unused revisions beyond `keep`, oldest first.
-    pub fn prune(&self, view: &View, in_use: &BTreeSet<&str>, keep: Option<i32>, plan: &mut Plan) {
+    /// Deletes unused revisions beyond `history_limit`, oldest first.
+    pub fn prune(&self, view: &View, in_use: &BTreeSet<&str>, history_limit: Option<i32>, plan: &mut Plan) {
         let unused: Vec<_> = self.revisions.iter().filter(|revision| !in_use.contains(&*revision.name)).collect();
-        let excess = unused.len().saturating_sub(keep.unwrap_or(10).max(0) as usize);
+        let excess = unused.len().saturating_sub(history_limit.unwrap_or(10).max(0) as usize);
         for revision in unused.into_iter().take(excess) {
             let key = Key::new(self.parent.namespace(), &revision.name);
-            let Some(known) = view.controller_revisions.get(&key) else { continue };
+            let Some(existing) = view.controller_revisions.get(&key) else { continue };
             plan.push(Action::Delete {
                 resource: resource(),
                 key,
-                uid: known.identity.uid.clone(),
+                uid: existing.identity.uid.clone(),
                 resource_version: None,
                 propagation: None,
                 grace_seconds: None,

@@ -35,11 +35,11 @@ impl Controller for Roles {
 
         let mut rules = Vec::new();
         for role_selector in selectors.iter().map(selector) {
-            for (other, part) in context.view.cluster_roles.iter() {
-                if other == key || !matches(&role_selector, part.metadata.labels.as_ref()) {
+            for (other_key, other_role) in context.view.cluster_roles.iter() {
+                if other_key == key || !matches(&role_selector, other_role.metadata.labels.as_ref()) {
                     continue;
                 }
-                for rule in part.rules.iter().flatten() {
+                for rule in other_role.rules.iter().flatten() {
                     if !rules.contains(rule) {
                         rules.push(rule.clone());
                     }

@@ -42,9 +42,9 @@ impl Controller for Tokens {
         let Some(secret) = context.view.secrets.get(key) else { return plan };
         // A token without an expiry stays. One with an invalid expiry is unusable, but is left for an operator to
         // inspect.
-        let Purpose::Join { expires: Some(end) } = secret.purpose else { return plan };
+        let Purpose::Join { expires: Some(expires_at) } = secret.purpose else { return plan };
 
-        let delete_at = after(end, RETENTION);
+        let delete_at = after(expires_at, RETENTION);
         if context.now < delete_at {
             plan.requeue_at(delete_at);
             return plan;

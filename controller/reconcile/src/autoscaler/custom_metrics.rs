@@ -11,8 +11,8 @@ use skiff_objects::hpa_queries::{HpaQuery, MetricValue, QueryResponse};
 use skiff_types::quantity::Quantity;
 
 /// The quantity in milli-units, at least 1.
-fn milli(wanted: &Typed) -> f64 {
-    Quantity::parse(&wanted.0).map_or(1.0, |wanted| wanted.milli_value() as f64).max(1.0)
+fn milli(quantity: &Typed) -> f64 {
+    Quantity::parse(&quantity.0).map_or(1.0, |quantity| quantity.milli_value() as f64).max(1.0)
 }
 
 fn amount(milli: f64) -> Typed {
@@ -35,34 +35,34 @@ impl Measure<'_> {
     /// The metric is unavailable or its type is unknown.
     pub fn custom_metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
         let (reason, description) = failure_reason(metric);
-        let unknown = |cause: String| MetricError { reason, description: description.clone(), cause };
-        let Some(about) = queries::about(metric, &self.target.selector) else {
-            return Err(unknown(format!("unknown metric type {:?}", metric.type_)));
+        let metric_error = |cause: String| MetricError { reason, description: description.clone(), cause };
+        let Some(query_target) = queries::about(metric, &self.target.selector) else {
+            return Err(metric_error(format!("unknown metric type {:?}", metric.type_)));
         };
 
-        let query = HpaQuery { namespace: self.target.namespace().to_owned(), target: about };
+        let query = HpaQuery { namespace: self.target.namespace().to_owned(), target: query_target };
         let samples = match self.context.usage.query_result(&query) {
             Some(Ok(QueryResponse::Metrics(samples))) if !samples.is_empty() => samples,
-            Some(Ok(_)) => return Err(unknown("no metrics returned from the metrics API".into())),
-            Some(Err(cause)) => return Err(unknown(cause.to_owned())),
-            None => return Err(unknown("the metric has not been fetched yet".into())),
+            Some(Ok(_)) => return Err(metric_error("no metrics returned from the metrics API".into())),
+            Some(Err(cause)) => return Err(metric_error(cause.to_owned())),
+            None => return Err(metric_error("the metric has not been fetched yet".into())),
         };
 
         let sum = samples.iter().map(|sample| sample.milli as f64).sum();
         if let Some(source) = &metric.pods {
-            return self.replicas_for_pod_values(&source.metric, &source.target, samples).map_err(unknown);
+            return self.replicas_for_pod_values(&source.metric, &source.target, samples).map_err(metric_error);
         }
 
         let (replicas, current, name) = match (&metric.object, &metric.external) {
             (Some(source), _) => {
-                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(unknown)?;
+                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(metric_error)?;
                 (replicas, current, format!("{} metric {}", source.described_object.kind, source.metric.name))
             }
             (_, Some(source)) => {
-                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(unknown)?;
+                let (replicas, current) = self.replicas_for_single_value(&source.target, sum).map_err(metric_error)?;
                 (replicas, current, format!("external metric {}", source.metric.name))
             }
-            _ => return Err(unknown("the metric has no source".into())),
+            _ => return Err(metric_error("the metric has no source".into())),
         };
 
         let object = metric.object.clone().map(|source| ObjectMetricStatus {
@@ -78,10 +78,10 @@ impl Measure<'_> {
     fn replicas_for_pod_values(
         &self,
         metric: &MetricIdentifier,
-        goal: &MetricTarget,
+        target: &MetricTarget,
         samples: &[MetricValue],
     ) -> Result<MetricResult, String> {
-        let target_per_pod = milli(goal.average_value.as_ref().ok_or("the target has no averageValue")?);
+        let target_per_pod = milli(target.average_value.as_ref().ok_or("the target has no averageValue")?);
         let groups = self.groups(|pod| {
             let sample = samples.iter().find(|sample| sample.name == pod.identity.key.name)?;
             Some((sample.milli as f64, true))
@@ -98,29 +98,29 @@ impl Measure<'_> {
     }
 
     /// Evaluates a single value against a total or per-pod average target.
-    fn replicas_for_single_value(&self, goal: &MetricTarget, value: f64) -> Result<(i32, MetricValueStatus), String> {
-        let pods = self.target.replicas;
-        let ceil = |wanted: f64| wanted.ceil().min(f64::from(i32::MAX)) as i32;
-        match (&goal.value, &goal.average_value) {
-            (Some(wanted), _) => {
-                let load = value / milli(wanted);
+    fn replicas_for_single_value(&self, target: &MetricTarget, value: f64) -> Result<(i32, MetricValueStatus), String> {
+        let current_replicas = self.target.replicas;
+        let ceil = |replicas: f64| replicas.ceil().min(f64::from(i32::MAX)) as i32;
+        match (&target.value, &target.average_value) {
+            (Some(target_value), _) => {
+                let usage_ratio = value / milli(target_value);
                 let ready = self.target.pods.iter().filter(|pod| pod.is_ready() && !pod.is_deleting()).count();
-                let replicas = match pods {
-                    0 => ceil(load),
-                    _ if self.is_within_tolerance(load) => pods,
-                    _ => ceil(load * ready as f64),
+                let replicas = match current_replicas {
+                    0 => ceil(usage_ratio),
+                    _ if self.is_within_tolerance(usage_ratio) => current_replicas,
+                    _ => ceil(usage_ratio * ready as f64),
                 };
                 Ok((replicas, MetricValueStatus { value: Some(amount(value)), ..Default::default() }))
             }
             (None, Some(target_per_pod)) => {
                 let target_per_pod = milli(target_per_pod);
-                let shared = value / f64::from(pods.max(1));
-                let replicas = if pods > 0 && self.is_within_tolerance(shared / target_per_pod) {
-                    pods
+                let average = value / f64::from(current_replicas.max(1));
+                let replicas = if current_replicas > 0 && self.is_within_tolerance(average / target_per_pod) {
+                    current_replicas
                 } else {
                     ceil(value / target_per_pod)
                 };
-                Ok((replicas, MetricValueStatus { average_value: Some(amount(shared)), ..Default::default() }))
+                Ok((replicas, MetricValueStatus { average_value: Some(amount(average)), ..Default::default() }))
             }
             (None, None) => Err("the target has neither value nor averageValue".into()),
         }

@@ -39,7 +39,7 @@ impl ScaleHistory {
     /// The net replica change in the last `seconds`.
     pub fn change_within(&self, seconds: i32, now: Timestamp) -> i32 {
         let since = now.as_second() - i64::from(seconds);
-        self.scaled.iter().filter(|(at, _)| *at > since).fold(0, |sum: i32, (_, delta)| sum.saturating_add(*delta))
+        self.scaled.iter().filter(|(time, _)| *time > since).fold(0, |sum: i32, (_, delta)| sum.saturating_add(*delta))
     }
 
     /// Drops entries that can no longer affect a decision. `replicas` is the desired count.
@@ -50,11 +50,12 @@ impl ScaleHistory {
         let policies = directions.iter().flat_map(|direction| behavior::policies(spec, *direction));
         let period = policies.map(|policy| i64::from(policy.period_seconds)).max().unwrap_or(0);
 
-        self.scaled.retain(|(at, _)| *at > now.as_second() - period);
-        self.recommended.retain(|(at, _)| *at > now.as_second() - window);
-        let is_from_future = |at: i64| Timestamp::from_second(at).is_ok_and(|at| crate::clock::is_from_future(at, now));
-        self.scaled.retain(|(at, _)| !is_from_future(*at));
-        self.recommended.retain(|(at, _)| !is_from_future(*at));
+        self.scaled.retain(|(time, _)| *time > now.as_second() - period);
+        self.recommended.retain(|(time, _)| *time > now.as_second() - window);
+        let is_from_future =
+            |time: i64| Timestamp::from_second(time).is_ok_and(|time| crate::clock::is_from_future(time, now));
+        self.scaled.retain(|(time, _)| !is_from_future(*time));
+        self.recommended.retain(|(time, _)| !is_from_future(*time));
 
         let recommendations = std::mem::take(&mut self.recommended);
         // An entry is redundant if later entries bound it from above and below.
@@ -68,8 +69,8 @@ impl ScaleHistory {
             .map(|index| recommendations[index])
             .collect();
 
-        let allowed = |count: i32| count.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
-        if self.recommended.iter().all(|(_, count)| allowed(*count) == replicas) {
+        let clamp_to_bounds = |count: i32| count.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
+        if self.recommended.iter().all(|(_, count)| clamp_to_bounds(*count) == replicas) {
             self.recommended.clear();
         }
     }

@@ -69,7 +69,10 @@ fn average(values: &BTreeMap<usize, f64>) -> f64 {
 impl ResourceRef<'_> {
     /// Usage in millicores or millibytes, as Kubernetes compares it.
     fn used(self, pod: &PodReport) -> Option<f64> {
-        let containers = pod.containers.iter().filter(|(name, _)| self.container.is_none_or(|wanted| wanted == name));
+        let containers = pod
+            .containers
+            .iter()
+            .filter(|(name, _)| self.container.is_none_or(|container_name| container_name == name));
         let amount = |used: &ResourceUsage| match self.resource {
             "cpu" => Some(used.cpu_nano as f64 / 1e6),
             "memory" => Some(used.memory_bytes as f64 * 1e3),
@@ -95,7 +98,9 @@ impl ResourceRef<'_> {
         let containers = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(is_sidecar));
 
         let mut sum = 0.0;
-        for container in containers.filter(|candidate| self.container.is_none_or(|wanted| wanted == candidate.name)) {
+        for container in
+            containers.filter(|candidate| self.container.is_none_or(|container_name| container_name == candidate.name))
+        {
             let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
             let amount = requests.and_then(|requests| Quantity::parse(&requests.get(self.resource)?.0).ok());
             let pod = &pod.identity.key.name;
@@ -111,33 +116,33 @@ impl Measure<'_> {
     /// # Errors
     /// The metric is unavailable.
     pub fn metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
-        let (part, goal) = match (&metric.resource, &metric.container_resource) {
+        let (resource_ref, target) = match (&metric.resource, &metric.container_resource) {
             (Some(source), _) => (ResourceRef { resource: &source.name, container: None }, &source.target),
             (_, Some(source)) => {
                 (ResourceRef { resource: &source.name, container: Some(&source.container) }, &source.target)
             }
             _ => return self.custom_metric(metric),
         };
-        self.resource(part, goal)
+        self.resource(resource_ref, target)
     }
 
-    fn resource(&self, part: ResourceRef<'_>, goal: &MetricTarget) -> Result<MetricResult, MetricError> {
-        let resource = part.resource;
-        let kind = if part.container.is_some() { "container resource" } else { "resource" };
-        let unknown = |cause: String| MetricError {
-            reason: if part.container.is_some() {
+    fn resource(&self, resource_ref: ResourceRef<'_>, target: &MetricTarget) -> Result<MetricResult, MetricError> {
+        let resource = resource_ref.resource;
+        let kind = if resource_ref.container.is_some() { "container resource" } else { "resource" };
+        let metric_error = |cause: String| MetricError {
+            reason: if resource_ref.container.is_some() {
                 "FailedGetContainerResourceMetric"
             } else {
                 "FailedGetResourceMetric"
             },
             description: format!("{resource} {kind} metric value"),
-            cause: match goal.average_utilization {
+            cause: match target.average_utilization {
                 Some(_) => format!("failed to get {resource} utilization: {cause}"),
                 None => format!("failed to get {resource} usage: {cause}"),
             },
         };
 
-        let groups = self.by_use(part).map_err(unknown)?;
+        let groups = self.group_by_usage(resource_ref).map_err(metric_error)?;
         let used = average(&groups.ready);
         let amount = match resource {
             "memory" => format!("{:.0}", used / 1e3),
@@ -145,23 +150,24 @@ impl Measure<'_> {
         };
         let mut current = MetricValueStatus { average_value: Some(Typed(amount)), ..Default::default() };
 
-        let (replicas, name) = match (goal.average_utilization, &goal.average_value) {
+        let (replicas, name) = match (target.average_utilization, &target.average_value) {
             (Some(percent), _) => {
-                let requested = self.target.pods.iter().map(|pod| part.requested(pod)).collect::<Result<Vec<_>, _>>();
-                let requested = requested.map_err(unknown)?;
-                if groups.ready.keys().all(|at| requested[*at] == 0.0) {
-                    return Err(unknown("no metrics returned matched known pods".into()));
+                let requested =
+                    self.target.pods.iter().map(|pod| resource_ref.requested(pod)).collect::<Result<Vec<_>, _>>();
+                let requested = requested.map_err(metric_error)?;
+                if groups.ready.keys().all(|index| requested[*index] == 0.0) {
+                    return Err(metric_error("no metrics returned matched known pods".into()));
                 }
 
-                let share = |used: &BTreeMap<usize, f64>| {
-                    let total_requested: f64 = used.keys().map(|at| requested[*at]).sum();
+                let utilization = |used: &BTreeMap<usize, f64>| {
+                    let total_requested: f64 = used.keys().map(|index| requested[*index]).sum();
                     used.values().sum::<f64>() * 100.0 / total_requested.max(1.0)
                 };
 
                 let percent = f64::from(percent.max(1));
-                current.average_utilization = Some(share(&groups.ready) as i32);
-                let full = |at: usize| requested[at] * percent.max(100.0) / 100.0;
-                let replicas = self.replicas(&groups, |used| share(used).trunc() / percent, full);
+                current.average_utilization = Some(utilization(&groups.ready) as i32);
+                let fallback = |index: usize| requested[index] * percent.max(100.0) / 100.0;
+                let replicas = self.replicas(&groups, |used| utilization(used).trunc() / percent, fallback);
                 (replicas, format!("{resource} {kind} utilization (percentage of request)"))
             }
             (None, Some(quantity)) => {
@@ -169,9 +175,11 @@ impl Measure<'_> {
                     Quantity::parse(&quantity.0).map_or(1.0, |quantity| quantity.milli_value() as f64).max(1.0);
                 (self.by_average(&groups, target_per_pod).0, format!("{resource} {kind}"))
             }
-            (None, None) => return Err(unknown("the target has neither averageUtilization nor averageValue".into())),
+            (None, None) => {
+                return Err(metric_error("the target has neither averageUtilization nor averageValue".into()));
+            }
         };
-        Ok(MetricResult { replicas, name, status: part.status(current) })
+        Ok(MetricResult { replicas, name, status: resource_ref.status(current) })
     }
 
     /// The desired replica count for `target_per_pod`, and the current average.
@@ -182,33 +190,33 @@ impl Measure<'_> {
     /// `measured` returns a pod's value and whether it is representative, or None if it is missing.
     pub fn groups(&self, mut measured: impl FnMut(&Pod) -> Option<(f64, bool)>) -> PodGroups {
         let mut groups = PodGroups::default();
-        for (at, pod) in self.target.pods.iter().enumerate() {
+        for (index, pod) in self.target.pods.iter().enumerate() {
             if pod.is_deleting() || &*pod.phase == "Failed" {
                 continue;
             }
             match measured(pod) {
-                _ if &*pod.phase == "Pending" => groups.unready.push(at),
-                None => groups.missing.push(at),
-                Some((_, false)) => groups.unready.push(at),
+                _ if &*pod.phase == "Pending" => groups.unready.push(index),
+                None => groups.missing.push(index),
+                Some((_, false)) => groups.unready.push(index),
                 Some((used, true)) => {
-                    groups.ready.insert(at, used);
+                    groups.ready.insert(index, used);
                 }
             }
         }
         groups
     }
 
-    fn by_use(&self, part: ResourceRef<'_>) -> Result<PodGroups, String> {
+    fn group_by_usage(&self, resource_ref: ResourceRef<'_>) -> Result<PodGroups, String> {
         let mut is_measured = false;
         let groups = self.groups(|pod| {
             let (node, report) = self.context.usage.pod(&pod.identity.key, &pod.identity.uid, self.context.now)?;
-            let used = part.used(report)?;
+            let used = resource_ref.used(report)?;
             is_measured = true;
-            Some((used, part.resource != "cpu" || self.is_cpu_representative(pod, node)))
+            Some((used, resource_ref.resource != "cpu" || self.is_cpu_representative(pod, node)))
         });
 
         if !is_measured {
-            let resource = part.resource;
+            let resource = resource_ref.resource;
             return Err(format!(
                 "unable to get metrics for resource {resource}: no metrics returned from resource metrics API"
             ));
@@ -233,13 +241,13 @@ impl Measure<'_> {
         load >= 1.0 - self.tolerance[0] && load <= 1.0 + self.tolerance[1]
     }
 
-    /// `load` returns the usage ratio of a set of pods, where 1 is on target. `full` is the usage assumed for a pod
-    /// without metrics when scaling down.
+    /// `load` returns the usage ratio of a set of pods, where 1 is on target. `fallback` is the usage assumed for a
+    /// pod without metrics when scaling down.
     fn replicas(
         &self,
         groups: &PodGroups,
         load: impl Fn(&BTreeMap<usize, f64>) -> f64,
-        full: impl Fn(usize) -> f64,
+        fallback: impl Fn(usize) -> f64,
     ) -> i32 {
         let current = self.target.replicas;
         let ceil = |load: f64, pods: usize| (load * pods as f64).ceil().min(f64::from(i32::MAX)) as i32;
@@ -255,28 +263,23 @@ impl Measure<'_> {
 
         let mut usages = groups.ready.clone();
         if measured_load < 1.0 {
-            usages.extend(groups.missing.iter().map(|at| (*at, full(*at))));
+            usages.extend(groups.missing.iter().map(|index| (*index, fallback(*index))));
         } else if measured_load > 1.0 {
-            usages.extend(groups.missing.iter().map(|at| (*at, 0.0)));
+            usages.extend(groups.missing.iter().map(|index| (*index, 0.0)));
         }
         if includes_unready {
-            usages.extend(groups.unready.iter().map(|at| (*at, 0.0)));
+            usages.extend(groups.unready.iter().map(|index| (*index, 0.0)));
         }
 
         let adjusted_load = load(&usages);
-        if self.is_within_tolerance(adjusted_load)
-            || measured_load < 1.0 && adjusted_load > 1.0
-            || measured_load > 1.0 && adjusted_load < 1.0
-        {
+        let crosses_target = measured_load < 1.0 && adjusted_load > 1.0 || measured_load > 1.0 && adjusted_load < 1.0;
+        if self.is_within_tolerance(adjusted_load) || crosses_target {
             return current;
         }
 
-        let wanted = ceil(adjusted_load, usages.len());
+        let desired = ceil(adjusted_load, usages.len());
         // Missing metrics must not reverse the direction.
-        if adjusted_load < 1.0 && wanted > current || adjusted_load > 1.0 && wanted < current {
-            current
-        } else {
-            wanted
-        }
+        let is_reversed = adjusted_load < 1.0 && desired > current || adjusted_load > 1.0 && desired < current;
+        if is_reversed { current } else { desired }
     }
 }

@@ -70,10 +70,10 @@ impl Controller for Autoscalers {
         }
 
         // Metrics from before the last scaling do not reflect its effect. The scale time has one-second resolution.
-        let scaled = autoscaler.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
-        let since = scaled.map(|time| after(time.0, SignedDuration::from_secs(1)));
-        let mut needed = queries::of(context.view, context.usage, &key.namespace, autoscaler).into_iter();
-        if needed.any(|question| !context.usage.has_query_result(&question, since)) {
+        let last_scaled_at = autoscaler.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
+        let since = last_scaled_at.map(|time| after(time.0, SignedDuration::from_secs(1)));
+        let mut required_queries = queries::of(context.view, context.usage, &key.namespace, autoscaler).into_iter();
+        if required_queries.any(|query| !context.usage.has_query_result(&query, since)) {
             plan.requeue_at(after(context.now, QUERY_POLL));
             return plan;
         }
@@ -89,8 +89,8 @@ impl Controller for Autoscalers {
         plan
     }
 
-    fn reports_rejection(&self, refused: &Action) -> bool {
-        matches!(refused, Action::Update { subresource: Some("scale"), .. })
+    fn reports_rejection(&self, rejected: &Action) -> bool {
+        matches!(rejected, Action::Update { subresource: Some("scale"), .. })
     }
 
     /// The target cannot be scaled.
@@ -112,38 +112,38 @@ fn scale(
 ) {
     let spec = &autoscaler.spec;
     let current = target.replicas;
-    let least = spec.min_replicas.unwrap_or(1);
-    let most = spec.max_replicas;
+    let min_replicas = spec.min_replicas.unwrap_or(1);
+    let max_replicas = spec.max_replicas;
 
     report.found_target(current);
-    if current == 0 && least != 0 {
+    if current == 0 && min_replicas != 0 {
         return report.set_disabled();
     }
 
     let mut history = ScaleHistory::of(&autoscaler.metadata);
-    let wanted = if current > most {
-        Some((most, "Current number of replicas above Spec.MaxReplicas".to_owned()))
-    } else if current < least {
-        Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()))
+    let decision = if current > max_replicas {
+        Some((max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned()))
+    } else if current < min_replicas {
+        Some((min_replicas, "Current number of replicas below Spec.MinReplicas".to_owned()))
     } else {
         replicas_from_metrics(context, autoscaler, target, report).map(|(proposed, metric)| {
-            let stabilizer = Stabilizer { spec, now: context.now, current, least, most };
-            let Recommendation { steady, wanted, limit } = stabilizer.settle(proposed, &mut history);
-            report.set_stabilized(proposed, steady, current);
+            let stabilizer = Stabilizer { spec, now: context.now, current, min_replicas, max_replicas };
+            let Recommendation { stabilized, desired, limit } = stabilizer.settle(proposed, &mut history);
+            report.set_stabilized(proposed, stabilized, current);
             report.set_limited(limit);
             let cause =
-                if wanted > current { format!("{metric} above target") } else { "All metrics below target".into() };
-            (wanted, cause)
+                if desired > current { format!("{metric} above target") } else { "All metrics below target".into() };
+            (desired, cause)
         })
     };
 
-    if let Some((wanted, cause)) = wanted {
-        if wanted != current {
-            history.scaled(context.now, wanted - current);
-            plan.push(target.resize(wanted));
-            report.resized(wanted, &cause);
+    if let Some((desired, cause)) = decision {
+        if desired != current {
+            history.scaled(context.now, desired - current);
+            plan.push(target.resize(desired));
+            report.resized(desired, &cause);
         }
-        report.set_desired(wanted);
+        report.set_desired(desired);
     }
 
     history.prune(spec, context.now, report.desired());
@@ -169,31 +169,31 @@ fn replicas_from_metrics(
     let specs: &[MetricSpec] = autoscaler.spec.metrics.as_deref().unwrap_or_default();
     let tolerance = [Direction::Down, Direction::Up].map(|direction| behavior::tolerance(&autoscaler.spec, direction));
     let measure = Measure { context, target, tolerance };
-    let found: Vec<_> = specs.iter().map(|metric| measure.metric(metric)).collect();
-    let failed = found.iter().filter(|result| result.is_err()).count();
-    let first = found.iter().find_map(|result| result.as_ref().err());
-    let most = found
+    let results: Vec<_> = specs.iter().map(|metric| measure.metric(metric)).collect();
+    let failed = results.iter().filter(|result| result.is_err()).count();
+    let first_error = results.iter().find_map(|result| result.as_ref().err());
+    let highest = results
         .iter()
         .flatten()
         .max_by_key(|result| result.replicas)
         .map(|result| (result.replicas, result.name.clone()));
 
-    if failed < found.len() {
+    if failed < results.len() {
         // Statuses are in the same order as the metric specs.
-        let unknown = |metric: &MetricSpec| MetricStatus { type_: metric.type_.clone(), ..Default::default() };
+        let empty_status = |metric: &MetricSpec| MetricStatus { type_: metric.type_.clone(), ..Default::default() };
         let status = |(result, metric): (&Result<MetricResult, _>, _)| {
-            result.as_ref().map_or_else(|_| unknown(metric), |found| found.status.clone())
+            result.as_ref().map_or_else(|_| empty_status(metric), |result| result.status.clone())
         };
-        report.measured(found.iter().zip(specs).map(status).collect());
+        report.measured(results.iter().zip(specs).map(status).collect());
     }
 
-    match (first, most) {
-        (Some(cause), most) if most.as_ref().is_none_or(|(replicas, _)| *replicas < target.replicas) => {
+    match (first_error, highest) {
+        (Some(cause), highest) if highest.as_ref().is_none_or(|(replicas, _)| *replicas < target.replicas) => {
             report.cannot_measure(cause, failed, specs.len());
             None
         }
-        (_, most) => {
-            let (replicas, name) = most?;
+        (_, highest) => {
+            let (replicas, name) = highest?;
             report.can_measure(&name);
             Some((replicas, name))
         }

@@ -41,8 +41,8 @@ pub fn of(view: &View, usage: &ClusterUsage, namespace: &str, autoscaler: &Horiz
     }
 
     if let Ok(target) = Target::find(view, usage, namespace, reference) {
-        let about = metrics.filter_map(|metric| about(metric, &target.selector));
-        queries.extend(about.map(|about| HpaQuery { namespace: namespace.to_owned(), target: about }));
+        let query_targets = metrics.filter_map(|metric| about(metric, &target.selector));
+        queries.extend(query_targets.map(|target| HpaQuery { namespace: namespace.to_owned(), target }));
     }
 
     queries

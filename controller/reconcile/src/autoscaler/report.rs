@@ -17,33 +17,33 @@ pub(super) fn resource() -> Resource {
 }
 
 pub struct Report<'a> {
-    before: &'a HorizontalPodAutoscaler,
-    now: HorizontalPodAutoscaler,
+    observed: &'a HorizontalPodAutoscaler,
+    updated_hpa: HorizontalPodAutoscaler,
     status: HorizontalPodAutoscalerStatus,
-    at: Timestamp,
+    now: Timestamp,
     events: Vec<Action>,
 }
 
 impl<'a> Report<'a> {
-    pub fn new(before: &'a HorizontalPodAutoscaler, at: Timestamp) -> Report<'a> {
-        let mut status = before.status.clone().unwrap_or_default();
-        status.observed_generation = before.metadata.generation;
-        Report { before, now: before.clone(), status, at, events: Vec::new() }
+    pub fn new(observed: &'a HorizontalPodAutoscaler, now: Timestamp) -> Report<'a> {
+        let mut status = observed.status.clone().unwrap_or_default();
+        status.observed_generation = observed.metadata.generation;
+        Report { observed, updated_hpa: observed.clone(), status, now, events: Vec::new() }
     }
 
     /// Sets a condition. Returns true if it changed.
     fn condition(&mut self, kind: &str, is_true: bool, reason: &str, message: String) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
         let status = if is_true { "True" } else { "False" };
-        let since = conditions.iter().find(|existing| existing.type_ == kind && existing.status == status);
+        let unchanged = conditions.iter().find(|existing| existing.type_ == kind && existing.status == status);
         let updated = HorizontalPodAutoscalerCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),
-            last_transition_time: since
+            last_transition_time: unchanged
                 .and_then(|existing| existing.last_transition_time.clone())
-                .or_else(|| Some(time(self.at))),
+                .or_else(|| Some(time(self.now))),
         };
 
         match conditions.iter_mut().find(|existing| existing.type_ == kind) {
@@ -60,7 +60,7 @@ impl<'a> Report<'a> {
     }
 
     fn event(&mut self, is_warning: bool, reason: &'static str, message: String) {
-        let metadata = &self.before.metadata;
+        let metadata = &self.observed.metadata;
         let name = |text: &Option<String>| text.clone().unwrap_or_default();
         self.events.push(Action::Event(EventNote {
             resource: resource(),
@@ -162,11 +162,11 @@ impl<'a> Report<'a> {
         self.condition("ScalingLimited", limit.is_some(), reason, message.into());
     }
 
-    pub fn resized(&mut self, to: i32, cause: &str) {
-        let message = format!("the HPA controller was able to update the target scale to {to}");
+    pub fn resized(&mut self, replicas: i32, cause: &str) {
+        let message = format!("the HPA controller was able to update the target scale to {replicas}");
         self.condition("AbleToScale", true, "SucceededRescale", message);
-        self.status.last_scale_time = Some(time(self.at));
-        self.event(false, "SuccessfulRescale", format!("New size: {to}; reason: {cause}"));
+        self.status.last_scale_time = Some(time(self.now));
+        self.event(false, "SuccessfulRescale", format!("New size: {replicas}; reason: {cause}"));
     }
 
     pub fn cannot_resize(&mut self, cause: &str) {
@@ -186,7 +186,7 @@ impl<'a> Report<'a> {
     }
 
     pub fn save_history(&mut self, history: &ScaleHistory) {
-        let annotations = self.now.metadata.annotations.get_or_insert_default();
+        let annotations = self.updated_hpa.metadata.annotations.get_or_insert_default();
         annotations.remove(SCALE_HISTORY.legacy_key);
         match history.text() {
             Some(text) => {
@@ -200,11 +200,12 @@ impl<'a> Report<'a> {
 
     /// Returns the status update and events.
     pub fn into_actions(self) -> Vec<Action> {
-        let Report { before, mut now, status, events, .. } = self;
-        now.status = Some(status);
+        let Report { observed, mut updated_hpa, status, events, .. } = self;
+        updated_hpa.status = Some(status);
         let annotations = |object: &HorizontalPodAutoscaler| object.metadata.annotations.clone().unwrap_or_default();
-        let has_changed = now.status != before.status || annotations(&now) != annotations(before);
-        let write = || Action::Update { resource: resource(), object: value(&now), subresource: Some("status") };
+        let has_changed = updated_hpa.status != observed.status || annotations(&updated_hpa) != annotations(observed);
+        let write =
+            || Action::Update { resource: resource(), object: value(&updated_hpa), subresource: Some("status") };
         has_changed.then(write).into_iter().chain(events).collect()
     }
 }

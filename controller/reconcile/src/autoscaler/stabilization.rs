@@ -9,16 +9,16 @@ pub struct Stabilizer<'a> {
     pub spec: &'a HorizontalPodAutoscalerSpec,
     pub now: Timestamp,
     pub current: i32,
-    pub least: i32,
-    pub most: i32,
+    pub min_replicas: i32,
+    pub max_replicas: i32,
 }
 
 /// A recommendation after stabilization and limits.
 pub struct Recommendation {
     /// The count after stabilization.
-    pub steady: i32,
+    pub stabilized: i32,
     /// The final desired count.
-    pub wanted: i32,
+    pub desired: i32,
     pub limit: Option<Limit>,
 }
 
@@ -34,22 +34,22 @@ pub enum Limit {
 impl Stabilizer<'_> {
     /// Stabilizes and limits the replica count that the metrics propose.
     pub fn settle(&self, proposed: i32, history: &mut ScaleHistory) -> Recommendation {
-        let steady = self.steady(proposed, history);
-        let (wanted, limit) = self.limit(steady, history);
-        Recommendation { steady, wanted, limit }
+        let stabilized = self.stabilized(proposed, history);
+        let (desired, limit) = self.limit(stabilized, history);
+        Recommendation { stabilized, desired, limit }
     }
 
     /// The smallest change recommended within the stabilization window of its direction.
-    fn steady(&self, proposed: i32, history: &mut ScaleHistory) -> i32 {
+    fn stabilized(&self, proposed: i32, history: &mut ScaleHistory) -> i32 {
         let now = self.now.as_second();
-        if history.recommended.is_empty() && proposed.min(self.most).max(self.least) != self.current {
+        if history.recommended.is_empty() && proposed.min(self.max_replicas).max(self.min_replicas) != self.current {
             // The current count was the recommendation until now.
             history.recommended.push((now, self.current));
         }
 
         let recent = |direction| {
             let since = now - i64::from(behavior::window(self.spec, direction));
-            history.recommended.iter().filter(move |(at, _)| *at > since).map(|(_, replicas)| *replicas)
+            history.recommended.iter().filter(move |(time, _)| *time > since).map(|(_, replicas)| *replicas)
         };
         let up = recent(Direction::Up).fold(proposed, i32::min);
         let down = recent(Direction::Down).fold(proposed, i32::max);
@@ -59,18 +59,26 @@ impl Stabilizer<'_> {
     }
 
     /// Applies the HPA's bounds and rate policies. Also returns the limit that applied.
-    fn limit(&self, wanted: i32, history: &ScaleHistory) -> (i32, Option<Limit>) {
+    fn limit(&self, desired: i32, history: &ScaleHistory) -> (i32, Option<Limit>) {
         let current = self.current;
-        if wanted > current {
-            let fast = self.furthest(Direction::Up, history).max(current);
-            let (most, limit) = if self.most > fast { (fast, Limit::Up) } else { (self.most, Limit::MaxReplicas) };
-            if wanted > most { (most, Some(limit)) } else { (wanted, None) }
-        } else if wanted < current {
-            let fast = self.furthest(Direction::Down, history).min(current);
-            let (least, limit) = if self.least < fast { (fast, Limit::Down) } else { (self.least, Limit::MinReplicas) };
-            if wanted < least { (least, Some(limit)) } else { (wanted, None) }
+        if desired > current {
+            let rate_limit = self.furthest(Direction::Up, history).max(current);
+            let (upper_bound, limit) = if self.max_replicas > rate_limit {
+                (rate_limit, Limit::Up)
+            } else {
+                (self.max_replicas, Limit::MaxReplicas)
+            };
+            if desired > upper_bound { (upper_bound, Some(limit)) } else { (desired, None) }
+        } else if desired < current {
+            let rate_limit = self.furthest(Direction::Down, history).min(current);
+            let (lower_bound, limit) = if self.min_replicas < rate_limit {
+                (rate_limit, Limit::Down)
+            } else {
+                (self.min_replicas, Limit::MinReplicas)
+            };
+            if desired < lower_bound { (lower_bound, Some(limit)) } else { (desired, None) }
         } else {
-            (wanted, None)
+            (desired, None)
         }
     }
 

@@ -28,11 +28,11 @@ fn scale_of(namespace: &str, target: &CrossVersionObjectReference) -> HpaQuery {
 /// The query for a target's scale. None for built-in kinds, which are read from the view.
 pub fn scale_query(namespace: &str, target: &CrossVersionObjectReference) -> Option<HpaQuery> {
     let (group, _) = split_api_version(target.api_version.as_deref().unwrap_or_default());
-    let is_known = matches!(
+    let is_built_in = matches!(
         (group, target.kind.as_str()),
         ("apps", "Deployment" | "StatefulSet" | "ReplicaSet") | ("", "ReplicationController")
     );
-    (!is_known).then(|| scale_of(namespace, target))
+    (!is_built_in).then(|| scale_of(namespace, target))
 }
 
 /// A scalable object with its replica count and pod selector.
@@ -53,7 +53,7 @@ fn locate(
     let (group, _) = split_api_version(reference.api_version.as_deref().unwrap_or_default());
     let selector = |typed: &Value| LabelSelector::from_json(typed).unwrap_or_else(|_| LabelSelector::nothing());
 
-    let (plural, found) = match (group, reference.kind.as_str()) {
+    let (plural, scale) = match (group, reference.kind.as_str()) {
         ("apps", "Deployment") => {
             let spec = view.deployments.get(&key).and_then(|deployment| deployment.spec.as_ref());
             ("deployments", spec.map(|spec| (spec.replicas.unwrap_or(1), owned::selector(&spec.selector))))
@@ -77,9 +77,9 @@ fn locate(
 
     let resource = Resource::new(group, "v1", plural);
     let identity = view.identity_at(&resource, &key).cloned();
-    let Some(((replicas, selector), identity)) = found.zip(identity) else {
-        let of_group = if group.is_empty() { String::new() } else { format!(".{group}") };
-        return Err(format!("{plural}/scale{of_group} {:?} not found", reference.name));
+    let Some(((replicas, selector), identity)) = scale.zip(identity) else {
+        let group_suffix = if group.is_empty() { String::new() } else { format!(".{group}") };
+        return Err(format!("{plural}/scale{group_suffix} {:?} not found", reference.name));
     };
     Ok(Scalable { identity, replicas, selector })
 }
@@ -137,8 +137,8 @@ impl Target {
             })
         };
         let autoscalers = view.autoscalers.iter().filter(|(key, _)| key.namespace == self.namespace());
-        let living = autoscalers.filter(|(_, other)| other.metadata.deletion_timestamp.is_none());
-        let overlapping = living.filter(|(key, other)| key.name == own_name || overlaps(&other.spec.scale_target_ref));
+        let active = autoscalers.filter(|(_, other)| other.metadata.deletion_timestamp.is_none());
+        let overlapping = active.filter(|(key, other)| key.name == own_name || overlaps(&other.spec.scale_target_ref));
         overlapping.map(|(key, _)| key.name.as_str()).collect()
     }
 

@@ -35,17 +35,17 @@ pub enum JobResult {
 }
 
 fn job_result(status: &JobStatus) -> Option<(Timestamp, JobResult)> {
-    let last = status
+    let terminal = status
         .conditions
         .iter()
         .flatten()
         .find(|condition| condition.status == "True" && matches!(&*condition.type_, "Complete" | "Failed"))?;
-    let at = status
+    let finished_at = status
         .completion_time
         .as_ref()
-        .or(last.last_transition_time.as_ref())
+        .or(terminal.last_transition_time.as_ref())
         .map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-    Some((at, if last.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
+    Some((finished_at, if terminal.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
 }
 
 /// The CronJob's Jobs, oldest first. Times from a clock that was ahead count as unknown, and thus as the oldest.
@@ -60,7 +60,7 @@ pub fn children(view: &View, parent: Parent<'_>, now: Timestamp) -> Vec<ChildJob
             job.metadata.annotations.as_ref().and_then(|annotations| parse_time(annotations.get(SCHEDULED)?));
         let status = job.status.unwrap_or_default();
         let started = status.start_time.as_ref().map(|time| time.0).or(created);
-        let [started, scheduled] = [started, scheduled].map(|at| at.filter(|at| !is_from_future(*at, now)));
+        let [started, scheduled] = [started, scheduled].map(|time| time.filter(|time| !is_from_future(*time, now)));
         Some(ChildJob { identity: identity.clone(), started, scheduled, ended: job_result(&status) })
     };
 
@@ -77,8 +77,8 @@ pub fn update_status(
     now: Timestamp,
 ) -> Vec<Action> {
     let mut events = Vec::new();
-    let listed = status.active.take().unwrap_or_default();
-    for entry in &listed {
+    let previous_active = status.active.take().unwrap_or_default();
+    for entry in &previous_active {
         let child = children.iter().find(|child| entry.uid.as_deref() == Some(&child.identity.uid));
         let name = entry.name.as_deref().unwrap_or_default();
         match child.map(|child| child.ended) {
@@ -92,7 +92,7 @@ pub fn update_status(
     }
 
     let running = children.iter().filter(|child| child.ended.is_none() && !child.identity.deleting);
-    let active: Vec<_> = running.map(|child| reference(&child.identity, &listed)).collect();
+    let active: Vec<_> = running.map(|child| reference(&child.identity, &previous_active)).collect();
     status.active = Some(active).filter(|active| !active.is_empty());
 
     let scheduled = children.iter().filter_map(|child| child.scheduled).max();
@@ -102,18 +102,19 @@ pub fn update_status(
 
     let successes =
         children.iter().filter_map(|child| child.ended.filter(|(_, result)| *result == JobResult::Complete));
-    let last = successes.map(|(at, _)| at).filter(|at| !is_from_future(*at, now)).max();
+    let last_success =
+        successes.map(|(finished_at, _)| finished_at).filter(|finished_at| !is_from_future(*finished_at, now)).max();
     status.last_successful_time.take_if(|time| is_from_future(time.0, now));
-    if last > status.last_successful_time.as_ref().map(|time| time.0) {
-        status.last_successful_time = last.map(crate::action::time);
+    if last_success > status.last_successful_time.as_ref().map(|time| time.0) {
+        status.last_successful_time = last_success.map(crate::action::time);
     }
     events
 }
 
 /// Reuses an existing reference, which has the resourceVersion from when the Job was first seen.
-fn reference(job: &Identity, listed: &[ObjectReference]) -> ObjectReference {
-    let known = listed.iter().find(|entry| entry.uid.as_deref() == Some(&job.uid));
-    known.cloned().unwrap_or_else(|| ObjectReference {
+fn reference(job: &Identity, previous_active: &[ObjectReference]) -> ObjectReference {
+    let existing = previous_active.iter().find(|entry| entry.uid.as_deref() == Some(&job.uid));
+    existing.cloned().unwrap_or_else(|| ObjectReference {
         api_version: Some("batch/v1".into()),
         kind: Some("Job".into()),
         name: Some(job.key.name.clone()),
@@ -130,10 +131,10 @@ pub fn prune(parent: Parent<'_>, spec: &CronJobSpec, children: &[ChildJob], plan
         (JobResult::Complete, spec.successful_jobs_history_limit.unwrap_or(3)),
         (JobResult::Failed, spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
-    for (result, keep) in limits {
+    for (result, limit) in limits {
         let ended = children.iter().filter(|child| child.ended.is_some_and(|(_, ended)| ended == result));
         let ended: Vec<_> = ended.filter(|child| !child.identity.deleting).collect();
-        let excess = ended.len().saturating_sub(usize::try_from(keep).unwrap_or(0));
+        let excess = ended.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         for child in ended.into_iter().take(excess) {
             delete(parent, child, plan);
         }

@@ -64,10 +64,13 @@ impl Controller for CronJobs {
         let mut status = cron.status.clone().unwrap_or_default();
         let mut events = history::update_status(parent, &children, &mut status, context.now);
 
-        let last = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
-        if let Some(last) = last.map(|time| time.0).filter(|last| is_from_future(*last, context.now)) {
-            let message =
-                format!("the schedule had advanced to {last:.0}, which is in the future; continuing from now");
+        let last_scheduled = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
+        if let Some(last_scheduled) =
+            last_scheduled.map(|time| time.0).filter(|last_scheduled| is_from_future(*last_scheduled, context.now))
+        {
+            let message = format!(
+                "the schedule had advanced to {last_scheduled:.0}, which is in the future; continuing from now"
+            );
             events.extend(parent.warning_once(context.view, "ClockSetBack", message));
             status.last_schedule_time = Some(crate::action::time(context.now));
         }
@@ -124,15 +127,15 @@ impl Scheduler<'_> {
         };
 
         let created = self.cron.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
-        let last = status.last_schedule_time.as_ref().map_or(created, |time| time.0);
-        let due = schedule.last(last, now, &zone);
+        let last_scheduled = status.last_schedule_time.as_ref().map_or(created, |time| time.0);
+        let due = schedule.last(last_scheduled, now, &zone);
         // `@every` counts from the previous run, independent of reconcile times.
-        if let Some(next) = schedule.next(due.unwrap_or(last), &zone) {
+        if let Some(next) = schedule.next(due.unwrap_or(last_scheduled), &zone) {
             plan.requeue_at(next);
         }
 
         let Some(due) = due else { return };
-        let may_start = self.may_start(&schedule, &zone, last, due, plan);
+        let may_start = self.may_start(&schedule, &zone, last_scheduled, due, plan);
         if !may_start {
             return;
         }
@@ -170,19 +173,19 @@ impl Scheduler<'_> {
         &self,
         schedule: &Schedule,
         zone: &TimeZone,
-        last: Timestamp,
+        last_scheduled: Timestamp,
         due: Timestamp,
         plan: &mut Plan,
     ) -> bool {
         let deadline =
             self.cron.spec.starting_deadline_seconds.map(|seconds| after(due, SignedDuration::from_secs(seconds)));
         if deadline.is_some_and(|deadline| deadline < self.context.now) {
-            let at = due.strftime("%a, %d %b %Y %H:%M:%S +0000");
-            self.warn("MissSchedule", format!("Missed scheduled time to start a job: {at}"), plan);
+            let scheduled_time = due.strftime("%a, %d %b %Y %H:%M:%S +0000");
+            self.warn("MissSchedule", format!("Missed scheduled time to start a job: {scheduled_time}"), plan);
             return false;
         }
 
-        let missed = std::iter::successors(schedule.next(last, zone), |run| schedule.next(*run, zone));
+        let missed = std::iter::successors(schedule.next(last_scheduled, zone), |run| schedule.next(*run, zone));
         if missed.take_while(|run| *run < due).nth(MISSED_MAX).is_some() {
             let message =
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
@@ -196,11 +199,11 @@ impl Scheduler<'_> {
         let template = &self.cron.spec.job_template;
         let meta = template.metadata.clone().unwrap_or_default();
         let mut annotations = meta.annotations.unwrap_or_default();
-        let at = match self.cron.spec.time_zone {
+        let scheduled_time = match self.cron.spec.time_zone {
             Some(_) => due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string(),
             None => format_time(due),
         };
-        annotations.insert(SCHEDULED.into(), at);
+        annotations.insert(SCHEDULED.into(), scheduled_time);
 
         let mut object = json!({
             "apiVersion": "batch/v1",

@@ -45,7 +45,7 @@ impl NodeConstraints {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let no_labels = Labels::new();
         let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);
-        let is_selected = self.node.as_deref().is_none_or(|wanted| wanted == name)
+        let is_selected = self.node.as_deref().is_none_or(|node_name| node_name == name)
             && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)));
         if !is_selected {

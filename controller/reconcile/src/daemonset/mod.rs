@@ -44,10 +44,10 @@ impl Controller for DaemonSets {
             "nodes" => self.all(view),
             _ => DAEMONS.affected_keys(view, change, |labels| {
                 let sets = view.daemon_sets.namespace(&change.key.namespace);
-                let fits = |set: &DaemonSet| {
+                let selects_pod = |set: &DaemonSet| {
                     set.spec.as_ref().is_some_and(|spec| matches(&owned::selector(&spec.selector), Some(labels)))
                 };
-                sets.filter(|(_, set)| fits(set)).map(|(key, _)| key.clone()).collect()
+                sets.filter(|(_, set)| selects_pod(set)).map(|(key, _)| key.clone()).collect()
             }),
         }
     }
@@ -69,16 +69,16 @@ impl Controller for DaemonSets {
         }
 
         let mut revisions = Revisions::read(context.view, parent, &selector, &mut plan);
-        let wanted = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
+        let current_revision = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
         let in_use: BTreeSet<_> = pods
             .iter()
             .filter_map(|pod| pod.labels.get(HASH))
             .map(|hash| format!("{}-{hash}", parent.name()))
             .collect();
-        let in_use = in_use.iter().map(String::as_str).chain([&*wanted.name]).collect();
+        let in_use = in_use.iter().map(String::as_str).chain([&*current_revision.name]).collect();
         revisions.prune(context.view, &in_use, spec.revision_history_limit, &mut plan);
 
-        let state = DaemonState::gather(context, parent, set, spec, wanted.hash(), &pods);
+        let state = DaemonState::gather(context, parent, set, spec, current_revision.hash(), &pods);
         state.sync_nodes(context, &mut plan);
         state.roll(context, &mut plan);
         status::status(context, &state, &mut plan);
@@ -104,7 +104,7 @@ struct DaemonState<'a> {
     hash: String,
     slots: Vec<NodeSlot<'a>>,
     /// Pods assigned to nodes that do not exist.
-    lost: Vec<Arc<Pod>>,
+    pods_without_node: Vec<Arc<Pod>>,
 }
 
 impl<'a> DaemonState<'a> {
@@ -126,8 +126,8 @@ impl<'a> DaemonState<'a> {
             NodeSlot::new(&key.name, constraints.eligibility(node), by_node.remove(&key.name).unwrap_or_default(), hash)
         });
         let slots = slots.collect();
-        let lost = by_node.into_values().flatten().collect();
-        DaemonState { parent, set, spec, hash: hash.to_owned(), slots, lost }
+        let pods_without_node = by_node.into_values().flatten().collect();
+        DaemonState { parent, set, spec, hash: hash.to_owned(), slots, pods_without_node }
     }
 
     /// Creates missing pods on eligible nodes and deletes pods from ineligible ones.
@@ -142,7 +142,7 @@ impl<'a> DaemonState<'a> {
         }
 
         // Pods bound to a missing node are left to pod GC, because the node may be about to register.
-        for pod in self.lost.iter().filter(|pod| pod.node.is_none() && !pod.is_deleting()) {
+        for pod in self.pods_without_node.iter().filter(|pod| pod.node.is_none() && !pod.is_deleting()) {
             self.parent.delete(pod, plan);
         }
     }

@@ -42,8 +42,8 @@ impl DaemonState<'_> {
         }
         self.delete_surplus(context, slot, plan);
 
-        let ended: Vec<_> = slot.pods.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).collect();
-        let Some(last) = ended.last() else {
+        let terminated: Vec<_> = slot.pods.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).collect();
+        let Some(last_terminated) = terminated.last() else {
             // A terminating predecessor may still hold the node's ports and files.
             let is_empty = slot.pods.is_empty() || bug!("daemons_overlap") && slot.new.is_none() && slot.old.is_none();
             let should_create = is_empty && slot.eligibility == Eligibility::Eligible;
@@ -53,25 +53,25 @@ impl DaemonState<'_> {
             return should_create;
         };
 
-        if let Some(next) = backoff::waits_until(last, context.now) {
-            plan.requeue_at(next);
+        if let Some(retry_at) = backoff::waits_until(last_terminated, context.now) {
+            plan.requeue_at(retry_at);
             return false;
         }
 
-        for pod in &ended {
+        for pod in &terminated {
             plan.push(delete(pod));
-            let (word, reason) = match &*pod.phase {
+            let (outcome, reason) = match &*pod.phase {
                 "Succeeded" => ("succeeded", "SucceededDaemonPod"),
                 _ => ("failed", "FailedDaemonPod"),
             };
             let message =
-                format!("Found {word} daemon pod {} on node {}, will try to delete it", pod.identity.key, slot.node);
+                format!("Found {outcome} daemon pod {} on node {}, will try to delete it", pod.identity.key, slot.node);
             plan.push(self.parent.warning(reason, message));
         }
 
-        let should_create = slot.eligibility == Eligibility::Eligible && ended.len() == slot.pods.len();
+        let should_create = slot.eligibility == Eligibility::Eligible && terminated.len() == slot.pods.len();
         if should_create {
-            self.create(slot.node, backoff::failures(last, context.now), plan);
+            self.create(slot.node, backoff::failures(last_terminated, context.now), plan);
         }
         should_create
     }
@@ -79,7 +79,7 @@ impl DaemonState<'_> {
     /// Deletes surplus active pods. One stays, or during a surge one old and one new.
     fn delete_surplus(&self, context: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) {
         let (surge, _) = self.bounds();
-        let stays = |pod: &Arc<Pod>| {
+        let should_keep = |pod: &Arc<Pod>| {
             let is_same_pod = |other: &Option<Arc<Pod>>| other.as_ref().is_some_and(|other| Arc::ptr_eq(other, pod));
             match (&slot.new, &slot.old) {
                 (Some(new), Some(old)) if surge > 0 => {
@@ -87,19 +87,19 @@ impl DaemonState<'_> {
                     is_same_pod(&slot.new) || is_same_pod(&slot.old) && !is_superseded
                 }
                 (Some(new), Some(old)) => {
-                    let first = if (new.created, &new.identity.key.name) < (old.created, &old.identity.key.name) {
+                    let oldest = if (new.created, &new.identity.key.name) < (old.created, &old.identity.key.name) {
                         new
                     } else {
                         old
                     };
-                    Arc::ptr_eq(first, pod)
+                    Arc::ptr_eq(oldest, pod)
                 }
                 _ => is_same_pod(&slot.new) || is_same_pod(&slot.old),
             }
         };
 
         let running = slot.pods.iter().filter(|pod| pods::is_active(pod));
-        for pod in running.filter(|pod| !stays(pod)) {
+        for pod in running.filter(|pod| !should_keep(pod)) {
             self.parent.delete(pod, plan);
         }
     }

@@ -33,22 +33,22 @@ impl DaemonState<'_> {
 
     /// Deletes old pods so that new ones replace them.
     fn replace(&self, context: &Context<'_>, max_unavailable: i32, plan: &mut Plan) {
-        let serves = |slot: &NodeSlot<'_>| {
+        let is_serving = |slot: &NodeSlot<'_>| {
             slot.new.iter().chain(&slot.old).any(|pod| self.is_available(context, pod) && !pod.is_suspected)
         };
 
         // A node that would get no replacement retains its pod.
-        let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
-        let missing = wanted().filter(|slot| !serves(slot)).count();
-        let mut deletions_left = max_unavailable.saturating_sub(i32::try_from(missing).unwrap_or(i32::MAX));
+        let eligible_slots = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
+        let unavailable = eligible_slots().filter(|slot| !is_serving(slot)).count();
+        let mut deletion_budget = max_unavailable.saturating_sub(i32::try_from(unavailable).unwrap_or(i32::MAX));
 
-        for slot in wanted().filter(|slot| slot.new.is_none()) {
+        for slot in eligible_slots().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
             // Deleting an unavailable pod costs no availability.
             if !self.is_available(context, old) {
                 self.parent.delete(old, plan);
-            } else if deletions_left > 0 || bug!("all_daemons_go_at_once") {
-                deletions_left -= 1;
+            } else if deletion_budget > 0 || bug!("all_daemons_go_at_once") {
+                deletion_budget -= 1;
                 self.parent.delete(old, plan);
             }
         }
@@ -56,19 +56,19 @@ impl DaemonState<'_> {
 
     /// Creates new pods next to old ones, which are deleted once the new ones are available.
     fn surge(&self, context: &Context<'_>, surge: i32, plan: &mut Plan) {
-        let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
+        let eligible_slots = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
         let is_waiting = |slot: &&NodeSlot<'_>| {
             slot.old.is_some() && slot.new.as_ref().is_some_and(|new| !self.is_available(context, new))
         };
-        let surging = wanted().filter(is_waiting).count();
-        let mut creations_left = surge.saturating_sub(i32::try_from(surging).unwrap_or(i32::MAX));
+        let surging = eligible_slots().filter(is_waiting).count();
+        let mut creation_budget = surge.saturating_sub(i32::try_from(surging).unwrap_or(i32::MAX));
 
-        for slot in wanted().filter(|slot| slot.new.is_none()) {
+        for slot in eligible_slots().filter(|slot| slot.new.is_none()) {
             let Some(old) = &slot.old else { continue };
             if !self.is_available(context, old) {
                 self.create(slot.node, 0, plan);
-            } else if creations_left > 0 || bug!("daemon_surge_ignored") {
-                creations_left -= 1;
+            } else if creation_budget > 0 || bug!("daemon_surge_ignored") {
+                creation_budget -= 1;
                 self.create(slot.node, 0, plan);
             }
         }

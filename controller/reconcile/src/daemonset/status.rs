@@ -7,29 +7,29 @@ use crate::pods;
 use crate::replica_failure::FAILURE;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
-pub fn status(context: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan) {
-    let mut new = DaemonSetStatus { observed_generation: daemons.set.metadata.generation, ..Default::default() };
+pub fn status(context: &Context<'_>, state: &DaemonState<'_>, plan: &mut Plan) {
+    let mut new = DaemonSetStatus { observed_generation: state.set.metadata.generation, ..Default::default() };
     let mut available = 0;
     let mut updated = 0;
 
-    for slot in &daemons.slots {
-        let first = slot.pods.first();
+    for slot in &state.slots {
+        let oldest_pod = slot.pods.first();
         if slot.eligibility != Eligibility::Eligible {
-            new.number_misscheduled += i32::from(first.is_some());
+            new.number_misscheduled += i32::from(oldest_pod.is_some());
             continue;
         }
 
         new.desired_number_scheduled += 1;
-        new.current_number_scheduled += i32::from(first.is_some());
+        new.current_number_scheduled += i32::from(oldest_pod.is_some());
         new.number_ready += i32::from(slot.pods.iter().any(|pod| pod.is_ready() && !pod.is_deleting()));
-        updated += i32::from(first.is_some_and(|pod| pod.labels.get(HASH) == Some(&daemons.hash)));
+        updated += i32::from(oldest_pod.is_some_and(|pod| pod.labels.get(HASH) == Some(&state.hash)));
 
         let active = slot.pods.iter().filter(|pod| pods::is_active(pod));
         let states: Vec<_> =
-            active.map(|pod| pods::availability(context, pod, daemons.spec.min_ready_seconds.unwrap_or(0))).collect();
+            active.map(|pod| pods::availability(context, pod, state.spec.min_ready_seconds.unwrap_or(0))).collect();
         available += i32::from(states.iter().any(Result::is_ok));
-        for at in states.into_iter().filter_map(|state| state.err().flatten()) {
-            plan.requeue_at(at);
+        for available_at in states.into_iter().filter_map(|state| state.err().flatten()) {
+            plan.requeue_at(available_at);
         }
     }
 
@@ -38,14 +38,15 @@ pub fn status(context: &Context<'_>, daemons: &DaemonState<'_>, plan: &mut Plan)
     new.updated_number_scheduled = non_zero(updated);
     new.number_unavailable = non_zero(new.desired_number_scheduled - available);
 
-    let old = daemons.set.status.clone().unwrap_or_default();
+    let old = state.set.status.clone().unwrap_or_default();
     let is_missing = new.current_number_scheduled < new.desired_number_scheduled;
-    let kept = old.conditions.iter().flatten().filter(|condition| condition.type_ != FAILURE || is_missing).cloned();
-    new.conditions = Some(kept.collect::<Vec<_>>()).filter(|list| !list.is_empty());
+    let retained =
+        old.conditions.iter().flatten().filter(|condition| condition.type_ != FAILURE || is_missing).cloned();
+    new.conditions = Some(retained.collect::<Vec<_>>()).filter(|list| !list.is_empty());
     new.collision_count = old.collision_count;
 
     if new != old {
-        let object = DaemonSet { status: Some(new), ..daemons.set.clone() };
+        let object = DaemonSet { status: Some(new), ..state.set.clone() };
         plan.push(Action::Update { resource: DAEMONS.resource(), object: value(&object), subresource: Some("status") });
     }
 }

@@ -12,10 +12,11 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 fn set(conditions: &mut Vec<DeploymentCondition>, context: &Context<'_>, new: (&str, &str, &str, String)) {
     let (type_, status, reason, message) = new;
     let old = conditions.iter().find(|condition| condition.type_ == type_).cloned();
+    let ignores_message = type_ == "Progressing" && reason != "ReplicaSetUpdated";
     if let Some(old) = &old
         && old.status == status
         && old.reason.as_deref() == Some(reason)
-        && (old.message.as_deref() == Some(message.as_str()) || type_ == "Progressing" && reason != "ReplicaSetUpdated")
+        && (ignores_message || old.message.as_deref() == Some(message.as_str()))
     {
         return;
     }
@@ -35,8 +36,8 @@ fn set(conditions: &mut Vec<DeploymentCondition>, context: &Context<'_>, new: (&
 /// The reason and message of a ReplicaSet's `ReplicaFailure` condition.
 fn failure(set: &ReplicaSet) -> Option<(String, String)> {
     let conditions = set.status.as_ref()?.conditions.as_ref()?;
-    let found = conditions.iter().find(|condition| condition.type_ == FAILURE && condition.status == "True")?;
-    Some((found.reason.clone().unwrap_or_default(), found.message.clone().unwrap_or_default()))
+    let condition = conditions.iter().find(|condition| condition.type_ == FAILURE && condition.status == "True")?;
+    Some((condition.reason.clone().unwrap_or_default(), condition.message.clone().unwrap_or_default()))
 }
 
 fn sum(state: &DeploymentState<'_>, count: impl Fn(&ReplicaSet) -> Option<i32>) -> i32 {
@@ -71,8 +72,8 @@ pub fn status(context: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Pla
     let conditions = new.conditions.get_or_insert_default();
     progress(context, state, &old, (updated, available), conditions, plan);
 
-    let wanted = state.desired_replicas();
-    if available >= wanted.saturating_sub(max_unavailable(state)) {
+    let desired = state.desired_replicas();
+    if available >= desired.saturating_sub(max_unavailable(state)) {
         let message = "Deployment has minimum availability.".into();
         set(conditions, context, ("Available", "True", "MinimumReplicasAvailable", message));
     } else {
@@ -87,8 +88,8 @@ pub fn status(context: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Pla
 
     // The revision is written with the status, so it does not bump the generation.
     let mut metadata = state.deployment.metadata.clone();
-    if let Some(shown) = state.revision {
-        metadata.annotations.get_or_insert_default().insert(REVISION.into(), shown.to_string());
+    if let Some(revision) = state.revision {
+        metadata.annotations.get_or_insert_default().insert(REVISION.into(), revision.to_string());
     }
 
     if new != old || metadata != state.deployment.metadata {
@@ -114,22 +115,22 @@ fn progress(
         Some(seconds) => SignedDuration::from_secs(i64::from(seconds)),
     };
 
-    let last = conditions.iter().find(|condition| condition.type_ == "Progressing").cloned();
-    let last_reason = last.as_ref().and_then(|condition| condition.reason.as_deref()).unwrap_or_default();
+    let previous = conditions.iter().find(|condition| condition.type_ == "Progressing").cloned();
+    let previous_reason = previous.as_ref().and_then(|condition| condition.reason.as_deref()).unwrap_or_default();
     if state.spec.paused == Some(true) {
         return set(conditions, context, ("Progressing", "Unknown", "DeploymentPaused", "Deployment is paused".into()));
     }
-    if last_reason == "DeploymentPaused" {
+    if previous_reason == "DeploymentPaused" {
         set(conditions, context, ("Progressing", "Unknown", "DeploymentResumed", "Deployment is resumed".into()));
     }
 
     let Some(new) = &state.new else { return };
     let name = new.metadata.name.as_deref().unwrap_or_default();
-    let wanted = state.desired_replicas();
+    let desired = state.desired_replicas();
     let total = sum(state, |set| set.status.as_ref().map(|status| status.replicas));
     let ready = sum(state, |set| set.status.as_ref().and_then(|status| status.ready_replicas));
 
-    let is_complete = updated == wanted && total == wanted && available == wanted && replicas(new) == wanted;
+    let is_complete = updated == desired && total == desired && available == desired && replicas(new) == desired;
     if is_complete {
         let message = format!("ReplicaSet \"{name}\" has successfully progressed.");
         return set(conditions, context, ("Progressing", "True", "NewReplicaSetAvailable", message));
@@ -141,16 +142,16 @@ fn progress(
         || ready > old.ready_replicas.unwrap_or(0)
         || available > old.available_replicas.unwrap_or(0)
         || old_total.saturating_sub(old_updated) > total.saturating_sub(updated);
-    if is_progressing || last_reason == "NewReplicaSetAvailable" || last.is_none() {
+    if is_progressing || previous_reason == "NewReplicaSetAvailable" || previous.is_none() {
         let message = format!("ReplicaSet \"{name}\" is progressing.");
         conditions.retain(|condition| condition.type_ != "Progressing" || !is_progressing);
         return set(conditions, context, ("Progressing", "True", "ReplicaSetUpdated", message));
     }
 
     let since =
-        last.as_ref().and_then(|condition| condition.last_update_time.as_ref()).map_or(context.now, |time| time.0);
+        previous.as_ref().and_then(|condition| condition.last_update_time.as_ref()).map_or(context.now, |time| time.0);
     if context.now >= after(since, deadline) {
-        if last_reason != "ProgressDeadlineExceeded" {
+        if previous_reason != "ProgressDeadlineExceeded" {
             let message = format!("ReplicaSet \"{name}\" has timed out progressing.");
             set(conditions, context, ("Progressing", "False", "ProgressDeadlineExceeded", message));
         }

@@ -33,9 +33,11 @@ impl DeploymentState<'_> {
     pub fn desired_replicas(&self) -> i32 {
         self.spec.replicas.unwrap_or(1)
     }
+
     pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(self.new.iter())
     }
+
     pub fn is_recreate(&self) -> bool {
         self.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
     }

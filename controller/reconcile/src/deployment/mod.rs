@@ -37,7 +37,8 @@ impl Controller for Deployments {
         match (change.resource.group.as_str(), change.resource.plural.as_str()) {
             ("apps", "deployments") => vec![change.key.clone()],
             ("apps", "replicasets") => {
-                let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
+                let owners =
+                    [&change.before, &change.after].into_iter().flatten().flat_map(|identity| identity.owners.iter());
                 let mut keys: Vec<_> = owners
                     .filter(|owner| owner.kind == "Deployment")
                     .map(|owner| Key::new(namespace, &owner.name))
@@ -49,7 +50,7 @@ impl Controller for Deployments {
             }
             // Recreate waits until all old pods are gone.
             ("", "pods") if change.gone => {
-                let recreate = |deployment: &Deployment| {
+                let is_recreate = |deployment: &Deployment| {
                     deployment
                         .spec
                         .as_ref()
@@ -59,7 +60,7 @@ impl Controller for Deployments {
                 };
                 view.deployments
                     .namespace(namespace)
-                    .filter(|(_, deployment)| recreate(deployment))
+                    .filter(|(_, deployment)| is_recreate(deployment))
                     .map(|(key, _)| key.clone())
                     .collect()
             }

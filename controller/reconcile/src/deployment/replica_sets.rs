@@ -18,12 +18,12 @@ pub(crate) fn scale_to(state: &DeploymentState<'_>, set: &Arc<ReplicaSet>, to: i
     let from = replicas(set);
     let mut changed = (**set).clone();
     let is_resized = from != to;
-    let annotated = annotate_size(&mut changed, state);
+    let is_annotated = annotate_size(&mut changed, state);
     if let Some(spec) = &mut changed.spec {
         spec.replicas = Some(to);
     }
 
-    if !is_resized && !annotated {
+    if !is_resized && !is_annotated {
         return;
     }
 
@@ -48,15 +48,15 @@ pub fn revision(meta: &ObjectMeta) -> i64 {
 
 /// Whether a ReplicaSet has this template, ignoring the `pod-template-hash` label.
 pub fn same_template(spec: &DeploymentSpec, set: &ReplicaSet) -> bool {
-    let bare = |template: &PodTemplateSpec| {
+    let without_hash = |template: &PodTemplateSpec| {
         let mut template = template.clone();
         if let Some(labels) = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
             labels.remove(HASH_LABEL);
         }
         template
     };
-    let of_set = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
-    of_set.is_some_and(|template| bare(template) == bare(&spec.template))
+    let set_template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+    set_template.is_some_and(|template| without_hash(template) == without_hash(&spec.template))
 }
 
 /// Whether the Deployment's replica count changed since its ReplicaSets were last scaled.
@@ -71,17 +71,17 @@ pub fn is_scaling(state: &DeploymentState<'_>) -> bool {
 /// Annotates a ReplicaSet with the Deployment's desired and maximum replicas. Returns true if that changed it.
 pub fn annotate_size(set: &mut ReplicaSet, state: &DeploymentState<'_>) -> bool {
     let desired_replicas = state.desired_replicas();
-    let notes =
+    let size_annotations =
         [(DESIRED, desired_replicas.to_string()), (MAX, desired_replicas.saturating_add(max_surge(state)).to_string())];
     let annotations = set.metadata.annotations.get_or_insert_default();
-    let has_changed = notes.iter().any(|(key, value)| annotations.get(*key) != Some(value));
-    annotations.extend(notes.into_iter().map(|(key, value)| (key.to_owned(), value)));
+    let has_changed = size_annotations.iter().any(|(key, value)| annotations.get(*key) != Some(value));
+    annotations.extend(size_annotations.into_iter().map(|(key, value)| (key.to_owned(), value)));
     has_changed
 }
 
 /// The Deployment annotations that are copied to its ReplicaSets.
 fn inherited_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
-    const OWN: [&str; 5] = [
+    const NOT_INHERITED: [&str; 5] = [
         REVISION,
         DESIRED,
         MAX,
@@ -89,23 +89,23 @@ fn inherited_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
         "deprecated.deployment.rollback.to",
     ];
     let mut annotations = meta.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !OWN.contains(&key.as_str()));
+    annotations.retain(|key, _| !NOT_INHERITED.contains(&key.as_str()));
     annotations
 }
 
 /// Gives the current template's ReplicaSet the newest revision. Creates it if it is missing and `may_create` is set.
 pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &mut Plan) {
     let newest_old = state.old.iter().map(|set| revision(&set.metadata)).max().unwrap_or(0);
-    let next = newest_old.saturating_add(1);
+    let next_revision = newest_old.saturating_add(1);
 
     if let Some(set) = &state.new {
         let mut changed = (**set).clone();
         let annotations = changed.metadata.annotations.get_or_insert_default();
-        let before = annotations.clone();
+        let previous_annotations = annotations.clone();
         annotations.extend(inherited_annotations(&state.deployment.metadata));
 
         let old_revision = revision(&set.metadata);
-        if old_revision < next && !skiff_types::bug!("revision_not_raised") {
+        if old_revision < next_revision && !skiff_types::bug!("revision_not_raised") {
             if old_revision > 0 {
                 // After a rollback, its earlier revisions are recorded for `rollout history`.
                 let history = annotations.entry("deployment.kubernetes.io/revision-history".into()).or_default();
@@ -114,25 +114,25 @@ pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &m
                 }
                 history.push_str(&old_revision.to_string());
             }
-            annotations.insert(REVISION.into(), next.to_string());
+            annotations.insert(REVISION.into(), next_revision.to_string());
         }
 
-        let differs = *annotations != before;
-        let shown = revision(&changed.metadata);
-        if differs {
+        let is_changed = *annotations != previous_annotations;
+        let new_revision = revision(&changed.metadata);
+        if is_changed {
             plan.push(Action::Update { resource: replicaset::resource(), object: value(&changed), subresource: None });
             state.new = Some(Arc::new(changed));
         }
-        state.revision = Some(shown);
+        state.revision = Some(new_revision);
         return;
     }
 
     if may_create {
-        create(state, next, plan);
+        create(state, next_revision, plan);
     }
 }
 
-fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
+fn create(state: &mut DeploymentState<'_>, next_revision: i64, plan: &mut Plan) {
     let deployment = state.deployment;
     let spec = state.spec;
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
@@ -151,7 +151,7 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.into(), hash.clone());
     let mut annotations = inherited_annotations(&deployment.metadata);
-    annotations.insert(REVISION.into(), next.to_string());
+    annotations.insert(REVISION.into(), next_revision.to_string());
 
     let mut set = ReplicaSet {
         metadata: ObjectMeta {
@@ -187,12 +187,12 @@ fn create(state: &mut DeploymentState<'_>, next: i64, plan: &mut Plan) {
         let message = format!("Scaled up replica set {name}-{hash} from 0 to {initial}");
         plan.push(event(deployment, "ScalingReplicaSet", message));
     }
-    state.revision = Some(next);
+    state.revision = Some(next_revision);
 }
 
 /// Deletes empty old ReplicaSets beyond the history limit, oldest revision first.
 pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
-    let keep = state.spec.revision_history_limit.unwrap_or(10).max(0) as usize;
+    let history_limit = state.spec.revision_history_limit.unwrap_or(10).max(0) as usize;
     let is_complete = state.new.as_ref().is_some_and(|new| {
         let status = new.status.clone().unwrap_or_default();
         status.available_replicas.unwrap_or(0) >= state.desired_replicas() && replicas(new) == state.desired_replicas()
@@ -209,7 +209,7 @@ pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
     let mut empty: Vec<_> = state.old.iter().filter(is_empty).collect();
     empty.sort_by_key(|set| revision(&set.metadata));
 
-    let excess = state.old.len().saturating_sub(keep);
+    let excess = state.old.len().saturating_sub(history_limit);
     for set in empty.into_iter().take(excess) {
         let meta = &set.metadata;
         plan.push(Action::Delete {

@@ -16,13 +16,13 @@ fn bounds(state: &DeploymentState<'_>) -> (i32, i32) {
     }
 
     let rolling = state.spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let quarter = IntOrString::String("25%".into());
-    let amount = |limit: Option<&IntOrString>| limit.cloned().unwrap_or_else(|| quarter.clone());
-    let wanted = state.desired_replicas();
-    let surge = resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_surge.as_ref()))), wanted, true);
+    let default_limit = IntOrString::String("25%".into());
+    let amount = |limit: Option<&IntOrString>| limit.cloned().unwrap_or_else(|| default_limit.clone());
+    let desired = state.desired_replicas();
+    let surge = resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_surge.as_ref()))), desired, true);
     let unavailable =
-        resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()))), wanted, false);
-    if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable.min(wanted)) }
+        resolve(Some(&amount(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()))), desired, false);
+    if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable.min(desired)) }
 }
 
 pub fn max_surge(state: &DeploymentState<'_>) -> i32 {
@@ -48,21 +48,21 @@ fn available(set: &ReplicaSet) -> i32 {
 
 /// The allowed size of the new ReplicaSet, which now has `current` replicas.
 pub fn new_size(state: &DeploymentState<'_>, current: i32) -> i32 {
-    let wanted = state.desired_replicas();
+    let desired = state.desired_replicas();
     if state.is_recreate() || bug!("surge_ignored") {
-        return wanted;
+        return desired;
     }
-    let headroom = wanted.saturating_add(max_surge(state)).saturating_sub(total(state));
-    if headroom <= 0 { current } else { current.saturating_add(headroom.min(wanted.saturating_sub(current)).max(0)) }
+    let headroom = desired.saturating_add(max_surge(state)).saturating_sub(total(state));
+    if headroom <= 0 { current } else { current.saturating_add(headroom.min(desired.saturating_sub(current)).max(0)) }
 }
 
 /// Performs one rollout step. The next follows once the ReplicaSets' status reflects this one.
 pub fn step(state: &mut DeploymentState<'_>, plan: &mut Plan) {
     let Some(new) = state.new.clone() else { return };
-    let wanted = state.desired_replicas();
+    let desired = state.desired_replicas();
     let current = replicas(&new);
-    if current > wanted {
-        return scale_to(state, &new, wanted, plan);
+    if current > desired {
+        return scale_to(state, &new, desired, plan);
     }
 
     let size = new_size(state, current);
@@ -70,9 +70,9 @@ pub fn step(state: &mut DeploymentState<'_>, plan: &mut Plan) {
         return scale_to(state, &new, size, plan);
     }
 
-    let before = plan.actions.len();
+    let action_count = plan.actions.len();
     scale_to(state, &new, size, plan);
-    if plan.actions.len() == before {
+    if plan.actions.len() == action_count {
         shrink_old(state, &new, plan);
     }
 }
@@ -83,8 +83,9 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
         return;
     }
 
-    let missing = if bug!("unavailable_ignored") { state.desired_replicas() } else { max_unavailable(state) };
-    let minimum = state.desired_replicas().saturating_sub(missing);
+    let allowed_unavailable =
+        if bug!("unavailable_ignored") { state.desired_replicas() } else { max_unavailable(state) };
+    let minimum = state.desired_replicas().saturating_sub(allowed_unavailable);
     let new_unavailable = replicas(new).saturating_sub(available(new));
     let mut removable = total(state).saturating_sub(minimum).saturating_sub(new_unavailable);
     if removable <= 0 {
@@ -117,26 +118,27 @@ fn shrink_old(state: &DeploymentState<'_>, new: &ReplicaSet, plan: &mut Plan) {
 /// proportion to their sizes.
 pub fn scale(state: &mut DeploymentState<'_>, plan: &mut Plan) {
     let active: Vec<_> = state.all().filter(|set| replicas(set) > 0).cloned().collect();
-    let wanted = state.desired_replicas();
+    let desired = state.desired_replicas();
     if active.len() <= 1 {
         let candidate = active.first().cloned().or_else(|| state.new.clone()).or_else(|| state.old.last().cloned());
         if let Some(set) = candidate {
-            scale_to(state, &set, wanted, plan);
+            scale_to(state, &set, desired, plan);
         }
         return;
     }
 
-    let new_is_complete = state.new.as_ref().is_some_and(|new| replicas(new) == wanted && available(new) == wanted);
-    if new_is_complete {
+    let is_rollout_complete =
+        state.new.as_ref().is_some_and(|new| replicas(new) == desired && available(new) == desired);
+    if is_rollout_complete {
         for set in state.old.clone().iter().filter(|set| replicas(set) > 0) {
             scale_to(state, set, 0, plan);
         }
         return;
     }
-    proportionally(state, active, plan);
+    scale_proportionally(state, active, plan);
 }
 
-fn proportionally(state: &DeploymentState<'_>, mut active: Vec<Arc<ReplicaSet>>, plan: &mut Plan) {
+fn scale_proportionally(state: &DeploymentState<'_>, mut active: Vec<Arc<ReplicaSet>>, plan: &mut Plan) {
     let allowed =
         if state.desired_replicas() > 0 { state.desired_replicas().saturating_add(max_surge(state)) } else { 0 };
     let sum = active.iter().map(|set| replicas(set)).fold(0, i32::saturating_add);
@@ -149,9 +151,9 @@ fn proportionally(state: &DeploymentState<'_>, mut active: Vec<Arc<ReplicaSet>>,
     });
 
     let change = remaining;
-    for (i, set) in active.iter().enumerate() {
+    for (index, set) in active.iter().enumerate() {
         let size = replicas(set);
-        let share = if i + 1 == active.len() && change > 0 {
+        let share = if index + 1 == active.len() && change > 0 {
             remaining
         } else {
             let exact = f64::from(change) * f64::from(size) / f64::from(sum.max(1));

@@ -28,10 +28,10 @@ impl Controller for Claims {
             return Vec::new();
         }
 
-        if let Some(gone) = change.before.as_ref().filter(|_| change.gone) {
+        if let Some(deleted_pod) = change.before.as_ref().filter(|_| change.gone) {
             // A deleted pod no longer lists the claims that it held or waited for.
             let may_be_affected = |claim: &Document| {
-                is_reserved(&claim.json, &gone.uid) || users(&claim.json).is_empty() && is_protected(claim)
+                is_reserved(&claim.json, &deleted_pod.uid) || users(&claim.json).is_empty() && is_protected(claim)
             };
             return view
                 .resource_claims
@@ -50,11 +50,11 @@ impl Controller for Claims {
     }
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let next = context.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
+        let action = context.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
             Value::Null => sync_unallocated(context.view, claim),
             _ => sync_allocated(context.view, claim),
         });
-        Plan { actions: next.into_iter().collect(), again_at: None }
+        Plan { actions: action.into_iter().collect(), again_at: None }
     }
 }
 
@@ -74,12 +74,12 @@ fn pod_of<'a>(view: &'a View, uid: &str) -> Option<&'a Pod> {
 fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
     let object = &claim.json;
     let key = &*claim.identity.key;
-    let stays =
+    let is_still_user =
         |user: &&Value| user["resource"] != "pods" || pod_of(view, meta::str_at(user, &["uid"])).is_some_and(may_run);
-    let mut reserved_for: Vec<_> = users(object).iter().filter(stays).cloned().collect();
+    let mut reserved_for: Vec<_> = users(object).iter().filter(is_still_user).cloned().collect();
 
     // Pods with a preset `nodeName` bypass the scheduler.
-    let joins = |pod: &Pod| {
+    let needs_reservation = |pod: &Pod| {
         let Some(name) = pod.node.as_deref().filter(|_| may_run(pod) && !is_reserved(object, &pod.identity.uid)) else {
             return false;
         };
@@ -87,8 +87,8 @@ fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
         !claim.identity.deleting
             && matches_node(&object["status"]["allocation"], name, labels.unwrap_or(&Labels::new()))
     };
-    let joining = view.pods_with_devices(key).filter(|(_, pod)| joins(pod));
-    reserved_for.extend(joining.map(|(key, pod)| user(&key.name, &pod.identity.uid)));
+    let new_users = view.pods_with_devices(key).filter(|(_, pod)| needs_reservation(pod));
+    reserved_for.extend(new_users.map(|(key, pod)| user(&key.name, &pod.identity.uid)));
     reserved_for.truncate(USERS_MAX);
 
     // A manually allocated claim has no finalizer and stays allocated.
@@ -108,23 +108,26 @@ fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
 }
 
 fn sync_unallocated(view: &View, claim: &Document) -> Option<Action> {
-    let id = &claim.identity;
-    let owner = id.controller().and_then(|owner| pod_of(view, &owner.uid));
-    let is_wanted =
-        !id.deleting && (owner.is_some_and(may_run) || view.pods_with_devices(&id.key).any(|(_, pod)| may_run(pod)));
+    let identity = &claim.identity;
+    let owner = identity.controller().and_then(|owner| pod_of(view, &owner.uid));
+    let is_needed = !identity.deleting
+        && (owner.is_some_and(may_run) || view.pods_with_devices(&identity.key).any(|(_, pod)| may_run(pod)));
 
-    if is_wanted != is_protected(claim) {
-        let others = id.finalizers.iter().map(String::as_str).filter(|finalizer| *finalizer != PROTECTION);
-        let finalizers: Vec<_> = others.chain(is_wanted.then_some(PROTECTION)).collect();
-        return Some(Action::Change { object: id.clone(), patch: json!({"metadata": {"finalizers": finalizers}}) });
+    if is_needed != is_protected(claim) {
+        let others = identity.finalizers.iter().map(String::as_str).filter(|finalizer| *finalizer != PROTECTION);
+        let finalizers: Vec<_> = others.chain(is_needed.then_some(PROTECTION)).collect();
+        return Some(Action::Change {
+            object: identity.clone(),
+            patch: json!({"metadata": {"finalizers": finalizers}}),
+        });
     }
 
     // A terminated pod may remain for a long time.
-    (owner.is_some() && !is_wanted && !id.deleting).then(|| Action::Delete {
-        resource: Resource::clone(&id.resource),
-        key: Key::clone(&id.key),
-        uid: id.uid.clone(),
-        resource_version: Some(id.resource_version.clone()),
+    (owner.is_some() && !is_needed && !identity.deleting).then(|| Action::Delete {
+        resource: Resource::clone(&identity.resource),
+        key: Key::clone(&identity.key),
+        uid: identity.uid.clone(),
+        resource_version: Some(identity.resource_version.clone()),
         propagation: None,
         grace_seconds: None,
     })

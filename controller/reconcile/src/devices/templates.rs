@@ -108,10 +108,10 @@ fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Opti
             .filter_map(|dependent| view.resource_claims.get(&dependent.key))
     };
 
-    let named = own_claims().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
-    let found =
-        named.or_else(|| own_claims().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
-    Some(&found.identity.key.name)
+    let recorded = own_claims().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
+    let claim =
+        recorded.or_else(|| own_claims().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
+    Some(&claim.identity.key.name)
 }
 
 fn create_claim(pod: &Pod, entry: &str, template: &Value) -> Action {

@@ -132,7 +132,7 @@ fn selected_pods(view: &View, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
     }
 }
 
-type Granted = BTreeMap<String, k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>;
+type GrantedEvictions = BTreeMap<String, k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>;
 
 /// Granted evictions that have not been observed yet.
 fn still_granted(
@@ -140,14 +140,14 @@ fn still_granted(
     old: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],
     plan: &mut Plan,
-) -> Granted {
+) -> GrantedEvictions {
     let mut granted = old.disrupted_pods.clone().unwrap_or_default();
-    granted.retain(|name, since| {
+    granted.retain(|name, granted_at| {
         let pod = pods.iter().find(|pod| pod.identity.key.name == *name);
-        let until = after(since.0, EVICTION_TIMEOUT);
-        let is_pending = pod.is_some_and(|pod| !pod.is_deleting()) && context.now < until;
+        let expires_at = after(granted_at.0, EVICTION_TIMEOUT);
+        let is_pending = pod.is_some_and(|pod| !pod.is_deleting()) && context.now < expires_at;
         if is_pending {
-            plan.requeue_at(until);
+            plan.requeue_at(expires_at);
         }
         is_pending
     });
@@ -162,7 +162,7 @@ fn expected_and_desired(
 ) -> Result<(i32, i32), ScaleError> {
     let spec = budget.spec.as_ref();
     let count = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-    let share = |percent: &str, total: i32| {
+    let percent_of = |percent: &str, total: i32| {
         let percent: i64 = percent.trim_end_matches('%').parse().unwrap_or(0);
         i32::try_from(percent.saturating_mul(i64::from(total)).saturating_add(99) / 100).unwrap_or(i32::MAX)
     };
@@ -172,14 +172,14 @@ fn expected_and_desired(
             let expected = scale::of(context.view, context.usage, pods)?;
             let unavailable = match max_unavailable {
                 IntOrString::Int(count) => *count,
-                IntOrString::String(percent) => share(percent, expected),
+                IntOrString::String(percent) => percent_of(percent, expected),
             };
             (expected, expected.saturating_sub(unavailable).max(0))
         }
-        (None, Some(IntOrString::Int(least))) => (count, *least),
+        (None, Some(IntOrString::Int(min_available))) => (count, *min_available),
         (None, Some(IntOrString::String(percent))) => {
             let expected = scale::of(context.view, context.usage, pods)?;
-            (expected, share(percent, expected))
+            (expected, percent_of(percent, expected))
         }
         (None, None) => (count, 0),
     })

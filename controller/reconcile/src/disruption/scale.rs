@@ -23,13 +23,13 @@ pub enum ScaleError {
 /// The query for the scale of a pod's owner. None for built-in kinds, which are read from the view.
 pub fn query(owner: &Owner, pod: &Pod) -> Option<HpaQuery> {
     let (group, _) = split_api_version(&owner.api_version);
-    let is_known =
+    let is_built_in =
         matches!((group, &*owner.kind), ("apps", "ReplicaSet" | "StatefulSet") | ("", "ReplicationController"));
-    let query_for =
+    let reference =
         || Reference { api_version: owner.api_version.clone(), kind: owner.kind.clone(), name: owner.name.clone() };
-    (!is_known).then(|| HpaQuery {
+    (!is_built_in).then(|| HpaQuery {
         namespace: pod.identity.key.namespace.clone(),
-        target: QueryTarget::Scale { of: query_for() },
+        target: QueryTarget::Scale { of: reference() },
     })
 }
 
@@ -46,12 +46,12 @@ pub fn of(view: &View, usage: &ClusterUsage, pods: &[Arc<Pod>]) -> Result<i32, S
             continue;
         };
 
-        let found = match query(owner, pod) {
+        let owner_scale = match query(owner, pod) {
             Some(scale_query) => Some((owner.uid.clone(), queried_scale(usage, owner, &scale_query)?)),
             None => size(view, owner),
         };
 
-        match found {
+        match owner_scale {
             Some((uid, size)) => {
                 sizes.insert(uid, size);
             }

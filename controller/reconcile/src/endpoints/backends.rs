@@ -34,7 +34,9 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
 
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default();
-    let candidates: Vec<_> = (context.view.pods_labelled(namespace, &selector))
+    let candidates: Vec<_> = context
+        .view
+        .pods_labelled(namespace, &selector)
         .filter(|(_, pod)| pod.ip.is_some() && !pod.is_finished())
         .map(|(_, pod)| pod.clone())
         .collect();
@@ -42,10 +44,11 @@ pub(super) fn select_backends(context: &Context<'_>, service: &Service) -> Vec<B
     // The pod was ready when its node last reported it.
     let was_ready = |pod: &Pod| pod.is_ready() || pods::unready_reason(pod) == Some(nodes::NODE_LOST);
     let is_healthy = |pod: &Pod| pod.is_ready() && !is_down(context, pod);
-    let keeps_lost = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
+    let should_keep_lost_pods = !candidates.iter().any(|pod| is_healthy(pod) && !pod.is_deleting());
 
     let backend = |pod: Arc<Pod>| {
-        let takes_traffic = bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (keeps_lost && was_ready(&pod));
+        let takes_traffic =
+            bug!("unready_pods_are_endpoints") || is_healthy(&pod) || (should_keep_lost_pods && was_ready(&pod));
         let is_published = takes_traffic || (publishes_unready && !is_down(context, &pod));
         let is_terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
         // An endpoint that is `serving` but neither ready nor terminating gets no traffic and keeps its own DNS name.

@@ -38,10 +38,10 @@ pub(super) fn delete(resource: Resource, meta: &ObjectMeta) -> Action {
 }
 
 /// Sets the trigger time to the earliest change in this write, or removes the annotation if that is unknown.
-pub(super) fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
+pub(super) fn set_trigger(meta: &mut ObjectMeta, changed_at: Option<Timestamp>) {
     let mut annotations = meta.annotations.take().unwrap_or_default();
-    match at {
-        Some(at) => annotations.insert(TRIGGER.into(), skiff_types::meta::format_time(at)),
+    match changed_at {
+        Some(changed_at) => annotations.insert(TRIGGER.into(), skiff_types::meta::format_time(changed_at)),
         None => annotations.remove(TRIGGER),
     };
     meta.annotations = Some(annotations).filter(|annotations| !annotations.is_empty());

@@ -15,9 +15,9 @@ pub(super) fn is_ours(endpoints: &Packed<Endpoints>) -> bool {
 /// All addresses, grouped by ports.
 fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSubset>> {
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    let first = families(service)[0];
+    let primary_family = families(service)[0];
     for backend in backends.iter().filter(|backend| !backend.terminating) {
-        let Some(ip) = backend.pod.ip_of(first) else { continue };
+        let Some(ip) = backend.pod.ip_of(primary_family) else { continue };
         let address = EndpointAddress {
             ip: ip.to_owned(),
             hostname: hostname(service, &backend.pod),
@@ -28,7 +28,7 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
         if backend.ready { ready.push(address) } else { not_ready.push(address) }
     }
 
-    let list = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
+    let non_empty = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
     let port = |port: ResolvedPort| EndpointPort {
         name: port.name,
         protocol: Some(port.protocol),
@@ -36,8 +36,8 @@ fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSu
         app_protocol: port.app_protocol,
     };
     let subsets = groups.into_iter().map(|(ports, (ready, not_ready))| EndpointSubset {
-        addresses: list(ready),
-        not_ready_addresses: list(not_ready),
+        addresses: non_empty(ready),
+        not_ready_addresses: non_empty(not_ready),
         ports: (!ports.is_empty()).then(|| ports.into_iter().map(port).collect()),
     });
     Some(subsets.collect::<Vec<_>>()).filter(|subsets| !subsets.is_empty())
@@ -69,8 +69,8 @@ pub(super) fn legacy_for(context: &Context<'_>, key: &Key, service: &Service, ba
         labels.insert(HEADLESS.into(), String::new());
     }
 
-    let is_known = |backend: &Backend| old.as_ref().is_some_and(|old| is_listed(old, backend));
-    let changed_pods = backends.iter().filter(|backend| !backend.terminating && !is_known(backend));
+    let was_listed = |backend: &Backend| old.as_ref().is_some_and(|old| is_listed(old, backend));
+    let changed_pods = backends.iter().filter(|backend| !backend.terminating && !was_listed(backend));
     let creation = old.is_none().then(|| created_at(service)).flatten();
     let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
 

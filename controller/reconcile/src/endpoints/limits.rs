@@ -19,9 +19,9 @@ pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action
     let has_too_many_endpoints = || {
         let slices: Vec<EndpointSlice> = slices.iter().map(|slice| slice.read()).collect();
         let entries: usize = slices.iter().map(|slice| count(&slice.ports) * count(&slice.endpoints)).sum();
-        let of_one_family = slices.iter().filter(|slice| slice.address_type == slices[0].address_type);
-        entries > ENDPOINT_ENTRIES_MAX
-            || of_one_family.map(|slice| count(&slice.endpoints)).sum::<usize>() > endpoints_per_port(ports)
+        let family_slices = slices.iter().filter(|slice| slice.address_type == slices[0].address_type);
+        let family_endpoints: usize = family_slices.map(|slice| count(&slice.endpoints)).sum();
+        entries > ENDPOINT_ENTRIES_MAX || family_endpoints > endpoints_per_port(ports)
     };
 
     // Most Services are too small to be worth decoding their slices.

@@ -13,9 +13,9 @@ use skiff_view::{Change, Key, View};
 use std::net::IpAddr;
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-const SKIPPED: &str = "endpointslice.kubernetes.io/skip-mirror";
+const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints that older programs use for leader election.
-const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
+const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Maximum addresses mirrored per subset.
 const SUBSET_MAX: usize = 1000;
 
@@ -35,8 +35,8 @@ impl Controller for Mirrors {
             return vec![change.key.clone()];
         }
         let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|identity| identity.owners.iter());
-        let of_endpoints = owners.filter(|owner| owner.kind == "Endpoints");
-        let mut keys: Vec<_> = of_endpoints.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
+        let endpoints_owners = owners.filter(|owner| owner.kind == "Endpoints");
+        let mut keys: Vec<_> = endpoints_owners.map(|owner| Key::new(&change.key.namespace, &owner.name)).collect();
         keys.dedup();
         keys
     }
@@ -68,12 +68,12 @@ impl Controller for Mirrors {
 fn endpoints_to_mirror(view: &View, key: &Key) -> Option<Endpoints> {
     let spec = view.services.get(key)?.spec.as_ref()?;
     let packed = view.endpoints.get(key).filter(|endpoints| !is_ours(endpoints) && !endpoints.identity.deleting)?;
-    if spec.selector.is_some() || packed.labels.get(SKIPPED).is_some_and(|value| value == "true") {
+    if spec.selector.is_some() || packed.labels.get(SKIP_MIRROR_LABEL).is_some_and(|value| value == "true") {
         return None;
     }
     let endpoints = packed.read();
     let is_election_lock =
-        endpoints.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(ELECTION));
+        endpoints.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEADER_ANNOTATION));
     (!is_election_lock).then_some(endpoints)
 }
 
@@ -103,14 +103,14 @@ fn contents(endpoints: &Endpoints) -> Vec<SliceContent> {
 
 fn subset_slices(subset: &EndpointSubset) -> Vec<SliceContent> {
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-    let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+    let not_ready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
 
     let mut ipv4 = Vec::new();
     let mut ipv6 = Vec::new();
-    for (address, ready) in ready.chain(others).take(SUBSET_MAX) {
+    for (address, is_ready) in ready.chain(not_ready).take(SUBSET_MAX) {
         match address.ip.parse() {
-            Ok(IpAddr::V4(_)) => ipv4.push(endpoint(address, ready)),
-            Ok(IpAddr::V6(_)) => ipv6.push(endpoint(address, ready)),
+            Ok(IpAddr::V4(_)) => ipv4.push(endpoint(address, is_ready)),
+            Ok(IpAddr::V6(_)) => ipv6.push(endpoint(address, is_ready)),
             Err(_) => {}
         }
     }
@@ -178,9 +178,9 @@ mod tests {
         is("no Service", vec![endpoints(none())], &[]);
         let selects = json!({"spec": {"selector": {"app": "db"}}});
         is("a Service with one", vec![service(selects), endpoints(none())], &[]);
-        let skipped = json!({"metadata": {"labels": {SKIPPED: "true"}}});
+        let skipped = json!({"metadata": {"labels": {SKIP_MIRROR_LABEL: "true"}}});
         is("opted out of mirroring", vec![service(none()), endpoints(skipped)], &[]);
-        let elects = json!({"metadata": {"annotations": {ELECTION: "{}"}}});
+        let elects = json!({"metadata": {"annotations": {LEADER_ANNOTATION: "{}"}}});
         is("used only for leader election", vec![service(none()), endpoints(elects)], &[]);
         let slice = |by: &str| {
             let labels = json!({SERVICE_LABEL: "db", MANAGED_BY: by});

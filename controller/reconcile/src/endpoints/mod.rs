@@ -43,9 +43,9 @@ impl Controller for ServiceEndpoints {
         match change.resource.plural.as_str() {
             "services" => vec![change.key.clone()],
             "pods" => {
-                let now = view.pods.get(&change.key).map(|pod| &*pod.labels);
-                let before = change.labels_before.as_deref().filter(|_| !skiff_types::bug!("old_labels_forgotten"));
-                let is_affected = |service: &Service| selects(service, now) || selects(service, before);
+                let new_labels = view.pods.get(&change.key).map(|pod| &*pod.labels);
+                let old_labels = change.labels_before.as_deref().filter(|_| !skiff_types::bug!("old_labels_forgotten"));
+                let is_affected = |service: &Service| selects(service, new_labels) || selects(service, old_labels);
                 view.services
                     .namespace(namespace)
                     .filter(|(_, service)| is_affected(service))
@@ -53,7 +53,8 @@ impl Controller for ServiceEndpoints {
                     .collect()
             }
             "endpointslices" => {
-                let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
+                let owners =
+                    [&change.before, &change.after].into_iter().flatten().flat_map(|identity| identity.owners.iter());
                 let mut keys: Vec<_> = owners
                     .filter(|owner| owner.kind == "Service")
                     .map(|owner| Key::new(namespace, &owner.name))
@@ -84,8 +85,9 @@ impl Controller for ServiceEndpoints {
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let slices_of = context.view.slices_of(key).into_iter();
-        let managed = slices_of.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER));
+        let service_slices = context.view.slices_of(key).into_iter();
+        let managed =
+            service_slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER));
         let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
 
         let service = context.view.services.get(key).filter(|service| service.metadata.deletion_timestamp.is_none());
@@ -106,9 +108,9 @@ impl Controller for ServiceEndpoints {
             return plan;
         }
 
-        let chosen = select_backends(context, service);
-        slices_for(service, &chosen, &existing, &mut plan);
-        legacy_for(context, key, service, &chosen, &mut plan);
+        let backends = select_backends(context, service);
+        slices_for(service, &backends, &existing, &mut plan);
+        legacy_for(context, key, service, &backends, &mut plan);
         plan
     }
 }

@@ -51,7 +51,7 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
         groups.entry(ports_of(service, &backend.pod)).or_default().push(backend);
     }
 
-    let mut wanted: Vec<SliceContent> = Vec::new();
+    let mut desired: Vec<SliceContent> = Vec::new();
     for (ports, members) in groups {
         let ports: Vec<_> = ports
             .into_iter()
@@ -65,21 +65,21 @@ fn contents(service: &Service, backends: &[Backend], address_type: &'static str)
 
         // An empty list is not stored, so it would differ from the slice for ever.
         let ports = (!ports.is_empty()).then_some(ports);
-        for part in members.chunks(SLICE_MAX) {
-            let endpoints = Some(part.iter().map(|backend| endpoint(service, backend, address_type)).collect());
-            wanted.push(SliceContent { address_type, ports: ports.clone(), endpoints });
+        for chunk in members.chunks(SLICE_MAX) {
+            let endpoints = Some(chunk.iter().map(|backend| endpoint(service, backend, address_type)).collect());
+            desired.push(SliceContent { address_type, ports: ports.clone(), endpoints });
         }
     }
 
-    if wanted.is_empty() {
-        wanted.push(SliceContent { address_type, ports: None, endpoints: None });
+    if desired.is_empty() {
+        desired.push(SliceContent { address_type, ports: None, endpoints: None });
     }
-    wanted
+    desired
 }
 
 pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[EndpointSlice], plan: &mut Plan) {
     let families = families(service);
-    let wanted = families.iter().flat_map(|family| contents(service, backends, family)).collect();
+    let desired = families.iter().flat_map(|family| contents(service, backends, family)).collect();
 
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
@@ -88,39 +88,39 @@ pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[En
         labels.insert(HEADLESS.into(), String::new());
     }
 
-    let known: Vec<&Endpoint> = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten()).collect();
-    let changed_pods = backends.iter().filter(|backend| !known.contains(&&endpoint(service, backend, families[0])));
+    let published: Vec<&Endpoint> = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten()).collect();
+    let changed_pods = backends.iter().filter(|backend| !published.contains(&&endpoint(service, backend, families[0])));
     let creation = existing.is_empty().then(|| created_at(service)).flatten();
     let trigger = changed_pods.filter_map(|backend| changed_at(&backend.pod)).chain(creation).min();
 
     let owner = owner_reference("v1", "Service", &service.metadata);
     SliceSet { owner, namespace: service.metadata.namespace.clone(), labels, trigger }
-        .reconcile(wanted, existing, plan);
+        .reconcile(desired, existing, plan);
 }
 
 impl SliceSet {
-    /// Reconciles the existing slices to `wanted`. A slice with matching ports is updated in place.
-    pub fn reconcile(&self, wanted: Vec<SliceContent>, existing: &[EndpointSlice], plan: &mut Plan) {
-        let mut free: Vec<_> = existing.iter().collect();
-        let mut rest = Vec::new();
-        for content in wanted {
-            match free
+    /// Reconciles the existing slices to `desired`. A slice with matching ports is updated in place.
+    pub fn reconcile(&self, desired: Vec<SliceContent>, existing: &[EndpointSlice], plan: &mut Plan) {
+        let mut unused: Vec<_> = existing.iter().collect();
+        let mut unmatched = Vec::new();
+        for content in desired {
+            match unused
                 .iter()
                 .position(|slice| slice.ports == content.ports && slice.address_type == content.address_type)
             {
-                Some(at) => self.update(free.remove(at), content, plan),
-                None => rest.push(content),
+                Some(index) => self.update(unused.remove(index), content, plan),
+                None => unmatched.push(content),
             }
         }
 
-        for content in rest {
-            match free.iter().rposition(|slice| slice.address_type == content.address_type) {
-                Some(at) => self.update(free.remove(at), content, plan),
+        for content in unmatched {
+            match unused.iter().rposition(|slice| slice.address_type == content.address_type) {
+                Some(index) => self.update(unused.remove(index), content, plan),
                 None => plan.push(self.create(content)),
             }
         }
 
-        for slice in free {
+        for slice in unused {
             plan.push(delete(slices(), &slice.metadata));
         }
     }

@@ -61,14 +61,13 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
             .metadata
             .annotations
             .as_ref()
-            .and_then(|notes| notes.get(ANNOTATION))
+            .and_then(|annotations| annotations.get(ANNOTATION))
             .is_some_and(|value| value == "true")
     });
     let requesting = requesting.collect::<Vec<_>>();
     let wants_acme = |object| meta::annotation(object, ANNOTATION) == Some("true");
-    if requesting.is_empty()
-        && !view.gateways.values().chain(view.listener_sets.values()).any(|object| wants_acme(&object.json))
-    {
+    let mut gateway_objects = view.gateways.values().chain(view.listener_sets.values());
+    if requesting.is_empty() && !gateway_objects.any(|object| wants_acme(&object.json)) {
         return requests;
     }
 
@@ -82,8 +81,9 @@ pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
         // Only the first entry without hosts is served.
         let mut all_hosts = Some(claims::hosts(ingress));
         for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
-            let named: BTreeSet<_> = tls.hosts.iter().flatten().map(String::as_str).collect();
-            let Some(hosts) = Some(named).filter(|named| !named.is_empty()).or_else(|| all_hosts.take()) else {
+            let tls_hosts: BTreeSet<_> = tls.hosts.iter().flatten().map(String::as_str).collect();
+            let Some(hosts) = Some(tls_hosts).filter(|tls_hosts| !tls_hosts.is_empty()).or_else(|| all_hosts.take())
+            else {
                 continue;
             };
             let request =
@@ -118,7 +118,7 @@ fn add_gateway_requests(
 ) {
     let requester = &*gateway.object.identity;
     let own_namespace = gateway.object.identity.key.namespace.as_str();
-    let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
+    let has_no_address = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
 
     for listener in &gateway.listeners {
         let Some(served) = listener.served.as_ref().ok().filter(|listener| listener.protocol.terminates_tls()) else {
@@ -133,7 +133,7 @@ fn add_gateway_requests(
         };
         let request = requests.entry(Key::new(own_namespace, name)).or_default();
         request.add((requester, gateway.kind()), &served.host, owners);
-        request.is_premature |= is_unseen && gateway.served().any(|listener| listener.protocol == Protocol::Http);
+        request.is_premature |= has_no_address && gateway.served().any(|listener| listener.protocol == Protocol::Http);
         if !has_http {
             request.rejection = Some("the ACME CA validates on port 80; add an HTTP listener on that port".into());
         }

@@ -42,7 +42,7 @@ impl Controller for LoadBalancers {
     }
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let concerns = match change.resource.plural.as_str() {
+        let is_relevant = match change.resource.plural.as_str() {
             // Endpoints matter only with `externalTrafficPolicy: Local`.
             "endpointslices" => view.endpoint_slices.get(&change.key).is_some_and(|slice| {
                 let service = slice.labels.get(SERVICE_LABEL).map(|name| Key::new(&change.key.namespace, name));
@@ -53,8 +53,8 @@ impl Controller for LoadBalancers {
             }),
             // A terminated pod frees its host ports.
             "pods" => {
-                let has_ended = view.pods.get(&change.key).is_none_or(|pod| pod.is_finished());
-                has_ended
+                let has_terminated = view.pods.get(&change.key).is_none_or(|pod| pod.is_finished());
+                has_terminated
                     && view
                         .services
                         .values()
@@ -62,7 +62,7 @@ impl Controller for LoadBalancers {
             }
             _ => true,
         };
-        concerns.then(all_ports).into_iter().collect()
+        is_relevant.then(all_ports).into_iter().collect()
     }
 
     fn all(&self, _: &View) -> Vec<Key> {
@@ -85,35 +85,36 @@ impl Controller for LoadBalancers {
 
         let nodes = serving_nodes(context);
         let all_addresses = with_virtual_ip(context, nodes.iter().cloned());
-        for (key, service, granted) in grants(context.view, gateway::ports(context.view)).services {
+        for (key, service, grant) in grants(context.view, gateway::ports(context.view)).services {
             // The holder of the virtual IP may have none of the Service's pods.
             let nodes = if is_local(service) { &nodes } else { &all_addresses };
-            let wanted = match granted {
-                Ok(()) => match places(context.view, key, service, nodes) {
+            let desired = match grant {
+                Ok(()) => match desired_ingress_points(context.view, key, service, nodes) {
                     // The status records port ownership, so a brief lack of eligible nodes must not clear it.
                     points if points.is_empty() => previous_ingress_points(context.view, service),
-                    places => places,
+                    points => points,
                 },
-                Err(taken) => {
+                Err(conflict) => {
                     let identity = context.view.identity_at(&Resource::new("", "v1", "services"), key);
-                    let message = format!("{taken}; the Service stays pending until the port is free or you change it");
+                    let message =
+                        format!("{conflict}; the Service stays pending until the port is free or you change it");
                     let note = identity.map(|identity| EventNote::warning(identity, "Service", "PortTaken", message));
                     plan.actions.extend(note.and_then(|note| note.once(context.view)));
                     Vec::new()
                 }
             };
 
-            if ingress_points(service) != wanted {
-                plan.push(set_status(service, wanted));
+            if ingress_points(service) != desired {
+                plan.push(set_status(service, desired));
             }
         }
         plan
     }
 }
 
-fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
+fn set_status(service: &Service, points: Vec<LoadBalancerIngress>) -> Action {
     let mut changed = service.clone();
-    let ingress = Some(places).filter(|places| !places.is_empty());
+    let ingress = Some(points).filter(|points| !points.is_empty());
     changed.metadata.managed_fields = None;
     changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
     Action::Update {
@@ -133,15 +134,20 @@ fn release(view: &View, service: &Service) -> Option<Action> {
 }
 
 /// The Service's ingress points: all nodes, or with `externalTrafficPolicy: Local` those with a ready pod.
-fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node>)]) -> Vec<LoadBalancerIngress> {
-    let with_pods = is_local(service).then(|| nodes_with_pods(view, key));
+fn desired_ingress_points(
+    view: &View,
+    key: &Key,
+    service: &Service,
+    nodes: &[(String, &Arc<Node>)],
+) -> Vec<LoadBalancerIngress> {
+    let backend_nodes = is_local(service).then(|| nodes_with_pods(view, key));
     let has_pods = |node: &Node| {
-        with_pods.as_ref().is_none_or(|nodes| node.metadata.name.as_ref().is_some_and(|name| nodes.contains(name)))
+        backend_nodes.as_ref().is_none_or(|nodes| node.metadata.name.as_ref().is_some_and(|name| nodes.contains(name)))
     };
     let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
     let has_family =
         |ip: &str| families.is_none_or(|families| families.iter().any(|family| (family == "IPv6") == ip.contains(':')));
-    let fitting = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
+    let eligible = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
 
     let to_ingress = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
         hostname: None,
@@ -149,15 +155,16 @@ fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node
         ip_mode: Some("VIP".into()),
         ports: Some(ports(service)),
     };
-    fitting.take((STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1)).map(to_ingress).collect()
+    let nodes_max = (STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1);
+    eligible.take(nodes_max).map(to_ingress).collect()
 }
 
 /// The Service's previous ingress points, without nodes that were deleted or excluded since.
 fn previous_ingress_points(view: &View, service: &Service) -> Vec<LoadBalancerIngress> {
-    let is_open = |place: &&LoadBalancerIngress| {
+    let is_open = |point: &&LoadBalancerIngress| {
         view.nodes
             .values()
-            .any(|node| ingress::is_open(node) && place.ip.as_ref().is_some_and(|ip| addresses(node).contains(ip)))
+            .any(|node| ingress::is_open(node) && point.ip.as_ref().is_some_and(|ip| addresses(node).contains(ip)))
     };
     ingress_points(service).iter().filter(|_| has_its_ports(service)).filter(is_open).cloned().collect()
 }

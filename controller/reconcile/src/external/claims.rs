@@ -23,7 +23,8 @@ pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>
     claims.sort_by_key(|Claim { since, claimant, .. }| (*since, claimant.key.clone()));
 
     let mut owners = Owners::default();
-    let rejected = claims.into_iter().filter_map(|claim| {
+    let mut rejected = Vec::new();
+    for claim in claims {
         let Claim { host, claimant, port, share_with, .. } = claim;
         let outcome = owners.claim(HostClaim {
             host,
@@ -31,10 +32,11 @@ pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>
             is_gateway: port.is_some(),
             share_with,
         });
-        Some((claim, outcome.err()?))
-    });
+        if let Err(owner) = outcome {
+            rejected.push((claim, owner));
+        }
+    }
 
-    let rejected = rejected.collect();
     (owners, rejected)
 }
 
@@ -54,7 +56,7 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
     for (key, ingress) in view.served_ingresses() {
         let Some(claimant) = view.identity_at(&ingresses(), key) else { continue };
         let annotation = |key: &str| ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str);
-        let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
+        let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let times = ClaimTimes::new(created, annotation(CLAIMED_AT));
         let share_with = annotation(SHARE_WITH).unwrap_or_default();
 
@@ -97,10 +99,13 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
         }
 
         for route in routes.iter().filter_map(|route| route.served.as_ref()) {
-            let here =
-                route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());
-            for (at, host) in here.flat_map(|at| at.hosts.iter().map(move |host| (at, host))) {
-                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+            let attachments = route.attachments.iter().filter(|attachment| {
+                attachment.port == port && !attachment.is_udp && attachment.listener_host.is_empty()
+            });
+            for (attachment, host) in
+                attachments.flat_map(|attachment| attachment.hosts.iter().map(move |host| (attachment, host)))
+            {
+                let since = attachment.claimed_at.get(host).copied().unwrap_or(route.since);
                 claims.push(claim(host, if host.is_empty() { listener.since } else { since }));
             }
         }

@@ -7,20 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub(super) fn events(view: &View) -> Vec<Action> {
-    let naming: Vec<_> = view
+    let with_external_ips: Vec<_> = view
         .services
         .iter()
         .filter_map(|(key, service)| Some((key, service.spec.as_ref()?.external_ips.as_ref()?)))
         .collect();
 
     let mut assigned = BTreeMap::<IpAddr, BTreeSet<&str>>::new();
-    for (key, service) in view.services.iter().filter(|_| !naming.is_empty()) {
-        for ip in ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()) {
+    for (key, service) in view.services.iter().filter(|_| !with_external_ips.is_empty()) {
+        for ip in ingress_points(service).iter().filter_map(|point| point.ip.as_ref()?.parse().ok()) {
             assigned.entry(ip).or_default().insert(&key.namespace);
         }
     }
 
-    let events = naming.into_iter().filter_map(|(key, ips)| {
+    let events = with_external_ips.into_iter().filter_map(|(key, ips)| {
         let (ip, owner) = ips.iter().find_map(|ip| {
             let owners = assigned.get(&ip.parse().ok()?).filter(|owners| !owners.contains(key.namespace.as_str()))?;
             Some((ip, owners.first()?))

@@ -42,9 +42,7 @@ pub fn conditions(context: &Context<'_>, object: &Document, before: &Value, mut 
             unchanged.map_or_else(|| meta::format_time(context.now).into(), |old| old["lastTransitionTime"].clone());
         condition["observedGeneration"] = meta::generation(&object.json).into();
     }
-    updated
-        .iter()
-        .chain(before.iter().filter(|old| updated.iter().all(|condition| condition["type"] != old["type"])))
-        .cloned()
-        .collect()
+
+    let retained = before.iter().filter(|old| updated.iter().all(|condition| condition["type"] != old["type"]));
+    updated.iter().chain(retained).cloned().collect()
 }

@@ -26,8 +26,8 @@ pub fn reports(context: &Context<'_>) -> Vec<(IpAddr, Report)> {
     let reports = with_virtual_ip(context, serving).into_iter().filter_map(|(address, node)| {
         let mut report = Report::read(condition(node, ingress::READY)?.message.as_deref()?);
         let pods = context.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
-        for taken in pods.flat_map(|(_, pod)| host_ports(pod)) {
-            report.ports.retain(|listed| (listed.protocol(), i32::from(listed.port)) != taken);
+        for host_port in pods.flat_map(|(_, pod)| host_ports(pod)) {
+            report.ports.retain(|listed| (listed.protocol(), i32::from(listed.port)) != host_port);
         }
         // An invalid address would make every status write fail.
         Some((address.parse().ok()?, report))
@@ -47,13 +47,13 @@ pub fn status(context: &Context<'_>, gateway: &Gateway<'_>, gateways: &[Gateway<
         nodes.iter().filter(|(ip, _)| requested.is_empty() || requested.contains(ip)).cloned().collect();
     let listeners: Vec<_> =
         gateway.listeners.iter().map(|listener| listener_status(context, gateway, listener, &nodes)).collect();
-    let ports = gateway.listeners.iter().filter_map(|listener| on_nodes(listener, &nodes).0.ok()).collect();
+    let ports = gateway.listeners.iter().filter_map(|listener| listener_verdicts(listener, &nodes).0.ok()).collect();
     let addresses = addresses(&ports, &nodes);
 
     let mut updated = vec![accepted(gateway), verdict_condition("Programmed", &programmed(gateway, &addresses))];
-    let mut before = gateway.object.json["status"].clone();
+    let mut previous = gateway.object.json["status"].clone();
     if gateway.is_set() {
-        return json!({"conditions": conditions(context, gateway.object, &before, updated), "listeners": listeners});
+        return json!({"conditions": conditions(context, gateway.object, &previous, updated), "listeners": listeners});
     }
 
     updated.push(verdict_condition("ResolvedRefs", &resolved(gateway, &nodes)));
@@ -64,12 +64,12 @@ pub fn status(context: &Context<'_>, gateway: &Gateway<'_>, gateways: &[Gateway<
             "ConfigurationChanged",
             "clients without a valid certificate are accepted",
         ));
-    } else if let Some(old) = before.get_mut("conditions").and_then(Value::as_array_mut) {
+    } else if let Some(old) = previous.get_mut("conditions").and_then(Value::as_array_mut) {
         old.retain(|condition| condition["type"] != INSECURE_VALIDATION);
     }
 
     let addresses: Vec<_> = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
-    let conditions = conditions(context, gateway.object, &before, updated);
+    let conditions = conditions(context, gateway.object, &previous, updated);
     let mut status = json!({"addresses": addresses, "conditions": conditions, "listeners": listeners});
     // Older CRDs have neither field, and would prune this one from every write.
     if !gateway.object.json["spec"]["allowedListeners"].is_null() {
@@ -96,13 +96,13 @@ fn accepted(gateway: &Gateway<'_>) -> Value {
 
 fn addresses(ports: &BTreeSet<Socket>, nodes: &Nodes) -> Vec<IpAddr> {
     // A single node that claims a port no other node serves must not become the only address.
-    let is_usual =
+    let is_on_most_nodes =
         |port: &&Socket| 2 * nodes.iter().filter(|(_, node)| node.ports.contains(port)).count() > nodes.len();
-    let usual: Vec<_> = ports.iter().filter(is_usual).collect();
-    let complete = nodes.iter().filter(|(_, node)| {
-        ports.iter().any(|port| node.ports.contains(port)) && usual.iter().all(|port| node.ports.contains(port))
+    let common_ports: Vec<_> = ports.iter().filter(is_on_most_nodes).collect();
+    let serving = nodes.iter().filter(|(_, node)| {
+        ports.iter().any(|port| node.ports.contains(port)) && common_ports.iter().all(|port| node.ports.contains(port))
     });
-    complete.take(ADDRESSES_MAX).map(|(ip, _)| *ip).collect()
+    serving.take(ADDRESSES_MAX).map(|(ip, _)| *ip).collect()
 }
 
 fn programmed(gateway: &Gateway<'_>, addresses: &[IpAddr]) -> Verdict {
@@ -120,7 +120,7 @@ fn programmed(gateway: &Gateway<'_>, addresses: &[IpAddr]) -> Verdict {
 }
 
 /// Only the nodes that load a Secret can detect that its key does not match its certificate.
-fn usable(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
+fn check_secret(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
     if !nodes.is_empty() && nodes.iter().all(|(_, node)| node.unusable.contains(secret)) {
         return fault(reason, format!("the Secret {secret} has no certificate that matches its key"));
     }
@@ -129,9 +129,9 @@ fn usable(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
 }
 
 fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
-    let named = gateway.settings.client_secret.clone().transpose()?;
-    named.map_or(Ok(()), |secret| usable(&secret, nodes, "InvalidClientCertificateRef"))?;
-    match gateway.listeners.iter().find(|listener| on_nodes(listener, nodes).1.is_err()) {
+    let client_secret = gateway.settings.client_secret.clone().transpose()?;
+    client_secret.map_or(Ok(()), |secret| check_secret(&secret, nodes, "InvalidClientCertificateRef"))?;
+    match gateway.listeners.iter().find(|listener| listener_verdicts(listener, nodes).1.is_err()) {
         Some(listener) => {
             fault("ListenersNotResolved", format!("see the listener {}", str_at(listener.spec, &["name"])))
         }
@@ -141,10 +141,10 @@ fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
 
 fn listener_status(context: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'_>, nodes: &Nodes) -> Value {
     let name = &listener.spec["name"];
-    let before = list_at(&gateway.object.json, &["status", "listeners"]);
-    let before = before.iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
+    let previous = list_at(&gateway.object.json, &["status", "listeners"]);
+    let previous = previous.iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
 
-    let (programmed, resolved) = on_nodes(listener, nodes);
+    let (programmed, resolved) = listener_verdicts(listener, nodes);
     let conflicted = match &listener.served {
         Err(Fault { reason, message }) if reason.ends_with("Conflict") => {
             new_condition("Conflicted", true, reason, message)
@@ -160,17 +160,17 @@ fn listener_status(context: &Context<'_>, gateway: &Gateway<'_>, listener: &List
     ];
 
     let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-    let conditions = conditions(context, gateway.object, before, updated);
+    let conditions = conditions(context, gateway.object, previous, updated);
     json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
 }
 
 /// A listener's programmed socket, and whether its references resolve.
-fn on_nodes(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict) {
+fn listener_verdicts(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict) {
     let Ok(served) = listener.accepted() else {
         return (fault("Invalid", "it is not accepted"), listener.resolved.clone());
     };
 
-    let secrets = || served.secrets.iter().map(|secret| usable(secret, nodes, "InvalidCertificateRef"));
+    let secrets = || served.secrets.iter().map(|secret| check_secret(secret, nodes, "InvalidCertificateRef"));
     let socket = served.socket();
     let programmed = if served.protocol.terminates_tls() && secrets().all(|secret| secret.is_err()) {
         fault("Invalid", "it has no certificate")

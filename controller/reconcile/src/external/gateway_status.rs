@@ -46,8 +46,9 @@ impl Controller for Gateways {
     }
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let is_near = !view.gateways.is_empty() && matches!(change.resource.plural.as_str(), "nodes" | "ingresses");
-        (is_near || gateway::is_affected_by(view, change)).then(all_gateways).into_iter().collect()
+        let affects_gateways =
+            !view.gateways.is_empty() && matches!(change.resource.plural.as_str(), "nodes" | "ingresses");
+        (affects_gateways || gateway::is_affected_by(view, change)).then(all_gateways).into_iter().collect()
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
@@ -95,11 +96,11 @@ fn parent_statuses(
     let before = list_at(&object.json["status"], &[field]).iter();
     let (previous, others): (Vec<_>, Vec<_>) = before.partition(|entry| entry["controllerName"] == CONTROLLER);
 
-    let entries = verdicts.iter().map(|(above, [accepted, resolved])| {
-        let before = previous.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
+    let entries = verdicts.iter().map(|(parent, [accepted, resolved])| {
+        let before = previous.iter().copied().find(|old| old[reference] == *parent).unwrap_or(&Value::Null);
         let updated = vec![verdict_condition("Accepted", accepted), verdict_condition("ResolvedRefs", resolved)];
         let updated = conditions(context, object, before, updated);
-        json!({reference: above, "controllerName": CONTROLLER, "conditions": updated})
+        json!({reference: parent, "controllerName": CONTROLLER, "conditions": updated})
     });
 
     let capacity = if field == "ancestors" { ANCESTORS_MAX.saturating_sub(others.len()) } else { usize::MAX };
@@ -117,20 +118,20 @@ fn route_status(context: &Context<'_>, route: &Route<'_>) -> Option<Value> {
 fn policy_status(context: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
     let mut ancestors = BTreeMap::<&Key, Verdict>::new();
     let mut resolved = Ok(());
-    let is_valid = policies::backend_tls(context.view, policy, &mut resolved).map(drop);
+    let validity = policies::backend_tls(context.view, policy, &mut resolved).map(drop);
 
     for (service, section) in policies::targets(policy) {
-        let holds = policies::check_effective(context.view, policy, &service, section);
+        let effective = policies::check_effective(context.view, policy, &service, section);
         for gateway in routes.iter().filter(|route| route.services.contains(&service)).flat_map(|route| &route.gateways)
         {
             let accepted = ancestors.entry(gateway).or_insert(Ok(()));
-            *accepted = accepted.clone().and(holds.clone());
+            *accepted = accepted.clone().and(effective.clone());
         }
     }
 
-    let verdicts = ancestors.into_iter().map(|(key, holds)| {
+    let verdicts = ancestors.into_iter().map(|(key, effective)| {
         let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
-        (gateway, [holds.and(is_valid.clone()), resolved.clone()])
+        (gateway, [effective.and(validity.clone()), resolved.clone()])
     });
     parent_statuses(context, policy, ["ancestors", "ancestorRef"], verdicts.collect())
 }
@@ -138,18 +139,19 @@ fn policy_status(context: &Context<'_>, policy: &Document, routes: &[Route<'_>])
 /// Warns the newer of an Ingress and a Gateway that claim the same host on the same port.
 fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Action> {
     let ports: BTreeSet<_> = view.nodes.values().flat_map(|node| ingress::ports(node)).collect();
-    let mut named = claims::of_gateways(gateways, routes);
-    named.retain(|claim| claim.port.is_some_and(|port| ports.contains(&port)));
+    let mut gateway_claims = claims::of_gateways(gateways, routes);
+    gateway_claims.retain(|claim| claim.port.is_some_and(|port| ports.contains(&port)));
     let ingresses = claims::of_ingresses(view);
 
     let mut warned = BTreeSet::new();
     let mut actions = Vec::new();
-    let pairs = overlapping_claims(&named, &ingresses)
+    let pairs = overlapping_claims(&gateway_claims, &ingresses)
         .into_iter()
-        .chain(overlapping_claims(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
+        .chain(overlapping_claims(&ingresses, &gateway_claims).into_iter().map(|(a, b)| (b, a)));
     for (gateway, ingress) in pairs {
         let (older, younger) = if gateway.since < ingress.since { (gateway, ingress) } else { (ingress, gateway) };
-        if warned.insert(&younger.claimant.uid) {
+        let is_first_warning = warned.insert(&younger.claimant.uid);
+        if is_first_warning {
             let message = format!(
                 "the {} {} claimed {} first and receives its requests on the shared ports",
                 older.kind,
@@ -166,9 +168,9 @@ fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'
 fn overlapping_claims<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) -> Vec<(&'c Claim<'v>, &'c Claim<'v>)> {
     let mut oldest = BTreeMap::new();
     for other in others {
-        let known = oldest.entry(other.host).or_insert(other);
-        if other.since < known.since {
-            *known = other;
+        let oldest_claim = oldest.entry(other.host).or_insert(other);
+        if other.since < oldest_claim.since {
+            *oldest_claim = other;
         }
     }
 

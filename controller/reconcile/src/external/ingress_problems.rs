@@ -60,9 +60,12 @@ pub fn of_served(view: &View, key: &Key, ingress: &Ingress) -> Vec<Problem> {
     };
 
     add("RestrictionNotEnforced", settings.denial.iter().map(|denial| denial.message.clone()).collect());
-    let of_path = |(_, path): (_, &HTTPIngressPath)| settings.path_problem(path.path.as_deref()?, &path.path_type);
-    add("PathNotServed", paths(ingress).filter_map(of_path).collect());
-    add("BackendNotServed", backends(ingress).filter_map(|wanted| backend(view, &key.namespace, wanted)).collect());
+    let path_problem = |(_, path): (_, &HTTPIngressPath)| settings.path_problem(path.path.as_deref()?, &path.path_type);
+    add("PathNotServed", paths(ingress).filter_map(path_problem).collect());
+    add(
+        "BackendNotServed",
+        backends(ingress).filter_map(|ingress_backend| backend(view, &key.namespace, ingress_backend)).collect(),
+    );
     add("CanaryNotServed", canary(view, key, ingress, &settings));
     add("TLSNotServed", tls(key, ingress, &reports));
 
@@ -100,15 +103,15 @@ pub fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressBackend> {
 }
 
 fn backend(view: &View, namespace: &str, backend: &IngressBackend) -> Option<String> {
-    let Some(wanted) = &backend.service else {
+    let Some(service_backend) = &backend.service else {
         return Some("a backend is a resource, which Skiff cannot serve; name a Service instead".into());
     };
-    let name = &wanted.name;
-    let port = wanted.port.clone().unwrap_or_default();
+    let name = &service_backend.name;
+    let port = service_backend.port.clone().unwrap_or_default();
 
-    let is_wanted = |offered: &ServicePort| {
-        offered.protocol.as_deref().unwrap_or("TCP") == "TCP"
-            && port.number.map_or(offered.name == port.name, |number| number == offered.port)
+    let is_requested_port = |service_port: &ServicePort| {
+        service_port.protocol.as_deref().unwrap_or("TCP") == "TCP"
+            && port.number.map_or(service_port.name == port.name, |number| number == service_port.port)
     };
 
     let problem = match view.services.get(&Key::new(namespace, name)).and_then(|service| service.spec.as_ref()) {
@@ -116,7 +119,7 @@ fn backend(view: &View, namespace: &str, backend: &IngressBackend) -> Option<Str
         Some(spec) if spec.type_.as_deref() == Some("ExternalName") => {
             "has the type ExternalName; use a Service without a selector, and an EndpointSlice".into()
         }
-        Some(spec) if spec.ports.iter().flatten().any(is_wanted) => return None,
+        Some(spec) if spec.ports.iter().flatten().any(is_requested_port) => return None,
         Some(_) => format!(
             "has no TCP port {}",
             port.number.map(|number| number.to_string()).or(port.name).unwrap_or_default()
@@ -152,7 +155,7 @@ fn canary(view: &View, key: &Key, ingress: &Ingress, settings: &Settings) -> Vec
 fn tls(key: &Key, ingress: &Ingress, reports: &[Report]) -> Vec<String> {
     let hosts = claims::hosts(ingress);
     let mut messages = Vec::new();
-    let is_under = |host: &str, wildcard: &str| host.find('.').map(|at| &host[at..]) == wildcard.strip_prefix('*');
+    let is_under = |host: &str, wildcard: &str| host.find('.').map(|dot| &host[dot..]) == wildcard.strip_prefix('*');
 
     for entry in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         match entry.secret_name.as_deref().filter(|name| !name.is_empty()) {

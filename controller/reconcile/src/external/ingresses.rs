@@ -38,17 +38,18 @@ impl Controller for Ingresses {
             // The Service may have just freed a port that Ingresses are waiting for.
             "services" if !change.gone && !takes_ports(&change.key) => {
                 let serving = view.nodes.values().filter(|node| is_true(node, "Ready") && is_true(node, READY));
-                let listed =
+                let address_count =
                     serving.filter(|node| !ports(node).is_empty()).flat_map(|node| addresses(node)).count().max(1);
 
-                let uses = |key: &Key, ingress: &Ingress| {
+                let uses_service = |key: &Key, ingress: &Ingress| {
                     let mut services = backends(ingress).flat_map(|backend| &backend.service);
                     key.namespace == change.key.namespace && services.any(|service| service.name == change.key.name)
                 };
 
                 let waiting = view.served_ingresses();
-                let waiting =
-                    waiting.filter(|(key, ingress)| status_addresses(ingress).len() < listed || uses(key, ingress));
+                let waiting = waiting.filter(|(key, ingress)| {
+                    status_addresses(ingress).len() < address_count || uses_service(key, ingress)
+                });
                 waiting.map(|(key, _)| key.clone()).collect()
             }
             _ => self.all(view),
@@ -64,13 +65,14 @@ impl Controller for Ingresses {
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let found = context.view.ingresses.get(key);
-        let Some((ingress, identity)) = found.zip(context.view.identity_at(&claims::ingresses(), key)) else {
+        let ingress = context.view.ingresses.get(key);
+        let Some((ingress, identity)) = ingress.zip(context.view.identity_at(&claims::ingresses(), key)) else {
             return plan;
         };
         if identity.deleting || context.liveness.is_partitioned() {
             return plan;
         }
+
         let event =
             |(reason, message): Problem| EventNote::warning(identity, "Ingress", reason, message).once(context.view);
         if !context.view.is_served(ingress) {
@@ -78,21 +80,22 @@ impl Controller for Ingresses {
             plan.actions.extend(has_own_address(ingress).then(|| set_status(ingress, Vec::new())));
             return plan;
         }
-        let taken = grants(context.view, BTreeSet::new()).ingresses;
-        let is_taken = |port: &u16| taken.iter().any(|conflict| conflict.port.1 == i32::from(*port));
+
+        let conflicts = grants(context.view, BTreeSet::new()).ingresses;
+        let is_taken = |port: &u16| conflicts.iter().any(|conflict| conflict.port.1 == i32::from(*port));
         let nodes = serving_nodes(context)
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
-        let wanted: Vec<_> = with_virtual_ip(context, nodes).into_iter().map(|(address, _)| address).collect();
-        plan.actions.extend(problems(context.view, key, ingress, &taken).into_iter().filter_map(event));
+        let desired: Vec<_> = with_virtual_ip(context, nodes).into_iter().map(|(address, _)| address).collect();
+        plan.actions.extend(problems(context.view, key, ingress, &conflicts).into_iter().filter_map(event));
 
         // Any controller may take an Ingress without a class.
         let current = status_addresses(ingress);
         let is_foreign = class_of(ingress).is_none()
             && !current.is_empty()
             && AddressManager::of(&ingress.metadata) == AddressManager::Other;
-        if current != wanted && !is_foreign {
-            plan.push(set_status(ingress, wanted));
+        if current != desired && !is_foreign {
+            plan.push(set_status(ingress, desired));
         }
         plan
     }
@@ -103,9 +106,9 @@ fn has_own_address(ingress: &Ingress) -> bool {
 }
 
 fn set_status(ingress: &Ingress, addresses: Vec<String>) -> Action {
-    let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
-    let places: Vec<_> = addresses.into_iter().map(place).collect();
-    let status = IngressLoadBalancerStatus { ingress: Some(places).filter(|places| !places.is_empty()) };
+    let point = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
+    let points: Vec<_> = addresses.into_iter().map(point).collect();
+    let status = IngressLoadBalancerStatus { ingress: Some(points).filter(|points| !points.is_empty()) };
 
     let mut changed = ingress.clone();
     changed.metadata.managed_fields = None;
@@ -114,10 +117,10 @@ fn set_status(ingress: &Ingress, addresses: Vec<String>) -> Action {
 }
 
 /// The event reasons and messages for parts of an Ingress that are not served.
-pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -> Vec<Problem> {
-    let ports = taken
+pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, conflicts: &[PortConflict]) -> Vec<Problem> {
+    let ports = conflicts
         .iter()
-        .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));
+        .map(|conflict| ("PortTaken", format!("{conflict}; nodes that use it serve no Ingress until it is free")));
 
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let hosts = rejected.iter().filter(|(claim, _)| *claim.claimant.key == *key).map(|(claim, owner)| {
@@ -138,6 +141,6 @@ pub(super) fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortC
 /// The addresses in an Ingress's status.
 pub(super) fn status_addresses(ingress: &Ingress) -> Vec<String> {
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    let places = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
-    places.map(|place| place.ip.clone().unwrap_or_default()).collect()
+    let points = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
+    points.map(|point| point.ip.clone().unwrap_or_default()).collect()
 }

@@ -22,10 +22,10 @@ pub(super) fn plan(context: &Context<'_>, plan: &mut Plan) {
         return;
     }
 
-    services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
+    services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|time| time.0), *key));
     let mut free: BTreeSet<IpAddr> = context.settings.balancer_pool.iter().copied().collect();
     free.retain(|ip| Some(*ip) != context.settings.virtual_ip);
-    let kept: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
+    let retained: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
     // Node addresses are excluded only now, so a node cannot take an address from a Service by claiming it.
     for ip in context.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
         free.remove(&ip);
@@ -39,11 +39,12 @@ pub(super) fn plan(context: &Context<'_>, plan: &mut Plan) {
         nodes.entry(name).and_modify(|candidate| candidate.services += 1);
     }
 
-    for ((key, service), mut ips) in services.into_iter().zip(kept) {
+    for ((key, service), mut ips) in services.into_iter().zip(retained) {
         let failure = allocate_missing(service, &mut ips, &mut free);
-        let node = failure
-            .filter(|_| ips.is_empty())
-            .map_or_else(|| choose_announcer(context, (key, service), &ips, &mut nodes), Err);
+        let node = match failure {
+            Some(failure) if ips.is_empty() => Err(failure),
+            _ => choose_announcer(context, (key, service), &ips, &mut nodes),
+        };
 
         let changed = with_status(context, service, &ips, node);
         if changed.status != service.status {
@@ -64,33 +65,40 @@ struct Candidate {
 
 /// For each IP family of a Service, whether it is IPv6, and the requested `loadBalancerIP`.
 fn requests(service: &Service) -> impl Iterator<Item = (bool, Option<IpAddr>)> {
-    let named = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_ref()?.parse::<IpAddr>().ok());
+    let requested_ip = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_ref()?.parse::<IpAddr>().ok());
     let families =
         service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten()).map(|family| family == "IPv6");
-    families.map(move |is_ipv6| (is_ipv6, named.filter(|ip| ip.is_ipv6() == is_ipv6)))
+    families.map(move |is_ipv6| (is_ipv6, requested_ip.filter(|ip| ip.is_ipv6() == is_ipv6)))
 }
 
-/// Allocates the first free address in `among` that matches the request.
-fn take(among: Vec<IpAddr>, (is_ipv6, named): (bool, Option<IpAddr>), free: &mut BTreeSet<IpAddr>) -> Option<IpAddr> {
-    among.into_iter().find(|ip| ip.is_ipv6() == is_ipv6 && named.is_none_or(|named| named == *ip) && free.remove(ip))
+/// Allocates the first free address in `candidates` that matches the request.
+fn allocate(
+    candidates: Vec<IpAddr>,
+    (is_ipv6, requested_ip): (bool, Option<IpAddr>),
+    free: &mut BTreeSet<IpAddr>,
+) -> Option<IpAddr> {
+    let is_match = |ip: &IpAddr| ip.is_ipv6() == is_ipv6 && requested_ip.is_none_or(|requested_ip| requested_ip == *ip);
+    let ip = candidates.into_iter().find(|ip| is_match(ip) && free.contains(ip))?;
+    free.remove(&ip);
+    Some(ip)
 }
 
 fn retain_addresses(service: &Service, free: &mut BTreeSet<IpAddr>) -> Vec<IpAddr> {
-    let assigned = || ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()).collect();
-    requests(service).filter_map(|request| take(assigned(), request, free)).collect()
+    let assigned = || ingress_points(service).iter().filter_map(|point| point.ip.as_ref()?.parse().ok()).collect();
+    requests(service).filter_map(|request| allocate(assigned(), request, free)).collect()
 }
 
 /// Allocates an address for each family that lacks one, or returns the reason it cannot.
 fn allocate_missing(service: &Service, ips: &mut Vec<IpAddr>, free: &mut BTreeSet<IpAddr>) -> Option<Failure> {
     let mut failure = None;
-    for (at, request) in requests(service).enumerate() {
+    for (index, request) in requests(service).enumerate() {
         if ips.iter().any(|ip| ip.is_ipv6() == request.0) {
             continue;
         }
-        match (take(free.iter().copied().collect(), request, free), request.1) {
-            (Some(ip), _) => ips.insert(at.min(ips.len()), ip),
-            (None, Some(named)) => {
-                failure = Some(format!("{named} is taken, or not in the servers' --load-balancer-pool"))
+        match (allocate(free.iter().copied().collect(), request, free), request.1) {
+            (Some(ip), _) => ips.insert(index.min(ips.len()), ip),
+            (None, Some(requested_ip)) => {
+                failure = Some(format!("{requested_ip} is taken, or not in the servers' --load-balancer-pool"))
             }
             (None, None) => {
                 failure = Some("no free address of its IP family; check the servers' --load-balancer-pool".into())
@@ -107,15 +115,15 @@ fn choose_announcer(
     ips: &[IpAddr],
     nodes: &mut BTreeMap<&str, Candidate>,
 ) -> Result<String, Failure> {
-    let with_pods = is_local(service).then(|| nodes_with_pods(context.view, key));
-    let fitting = nodes.iter_mut().filter(|(name, candidate)| {
+    let backend_nodes = is_local(service).then(|| nodes_with_pods(context.view, key));
+    let eligible = nodes.iter_mut().filter(|(name, candidate)| {
         ips.iter().all(|ip| candidate.families.contains(&ip.is_ipv6()))
-            && with_pods.as_ref().is_none_or(|nodes| nodes.contains(**name))
+            && backend_nodes.as_ref().is_none_or(|nodes| nodes.contains(**name))
     });
 
     let is_new = |name: &str| announcer(service) != Some(name);
-    let Some((name, candidate)) = fitting.min_by_key(|(name, candidate)| (is_new(name), candidate.services)) else {
-        let pods = if with_pods.is_some() { " and one of its ready pods" } else { "" };
+    let Some((name, candidate)) = eligible.min_by_key(|(name, candidate)| (is_new(name), candidate.services)) else {
+        let pods = if backend_nodes.is_some() { " and one of its ready pods" } else { "" };
         return Err((
             "NoNode",
             format!("no node that accepts external traffic has addresses of the Service's IP families{pods}"),
@@ -131,13 +139,13 @@ fn with_status(context: &Context<'_>, service: &Service, ips: &[IpAddr], node: R
     changed.metadata.managed_fields = None;
     let status = changed.status.get_or_insert_default();
 
-    let place = |ip: &IpAddr| LoadBalancerIngress {
+    let point = |ip: &IpAddr| LoadBalancerIngress {
         ip: Some(ip.to_string()),
         ip_mode: Some("VIP".into()),
         ..Default::default()
     };
     status.load_balancer =
-        Some(LoadBalancerStatus { ingress: (!ips.is_empty()).then(|| ips.iter().map(place).collect()) });
+        Some(LoadBalancerStatus { ingress: (!ips.is_empty()).then(|| ips.iter().map(point).collect()) });
 
     let (condition_status, (reason, message)) =
         node.map_or_else(|failure| ("False", failure), |name| ("True", ("ByNode", name)));

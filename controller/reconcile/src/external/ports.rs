@@ -89,7 +89,7 @@ impl std::fmt::Display for PortConflict {
 /// Whether another load balancer has given the Service its addresses. Skiff's own entries always have ports.
 pub fn has_foreign_address(service: &Service) -> bool {
     let is_other = AddressManager::of(&service.metadata) == AddressManager::Other;
-    ingress_points(service).iter().any(|place| is_other || place.ports.is_none())
+    ingress_points(service).iter().any(|point| is_other || point.ports.is_none())
 }
 
 /// Whether the nodes serve this Service: it has type `LoadBalancer`, and neither the class nor an address of another
@@ -133,11 +133,11 @@ fn owner(holders: &BTreeMap<Port, Holder>, port: &Port) -> Option<PortConflict> 
 }
 
 /// Allocates all the ports or none.
-fn take(holders: &mut BTreeMap<Port, Holder>, wanted: &[Port], holder: &Holder) -> Result<(), PortConflict> {
-    if let Some(taken) = wanted.iter().find_map(|port| owner(holders, port)) {
-        return Err(taken);
+fn allocate(holders: &mut BTreeMap<Port, Holder>, requested: &[Port], holder: &Holder) -> Result<(), PortConflict> {
+    if let Some(conflict) = requested.iter().find_map(|port| owner(holders, port)) {
+        return Err(conflict);
     }
-    holders.extend(wanted.iter().map(|port| (port.clone(), holder.clone())));
+    holders.extend(requested.iter().map(|port| (port.clone(), holder.clone())));
     Ok(())
 }
 
@@ -156,8 +156,8 @@ fn reserved_ports(view: &View) -> BTreeMap<Port, Holder> {
 
 /// The host ports that pods use. `hostPort` also covers `hostNetwork` pods.
 fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, Holder)> {
-    let placed = view.pods.iter().filter(|(_, pod)| pod.node.is_some() && !pod.is_finished());
-    placed.flat_map(|(key, pod)| {
+    let scheduled = view.pods.iter().filter(|(_, pod)| pod.node.is_some() && !pod.is_finished());
+    scheduled.flat_map(|(key, pod)| {
         let containers = pod.spec.containers.iter().chain(&pod.spec.init_containers);
         let ports = containers.flat_map(|container| &container.ports).filter_map(|port| {
             Some((port.protocol.clone().unwrap_or_else(|| "TCP".into()), port.host_port.filter(|port| *port > 0)?))
@@ -177,8 +177,8 @@ fn ports_of_ingresses(view: &View) -> Vec<Port> {
 }
 
 fn grant<'v>(holders: &mut BTreeMap<Port, Holder>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
-    let wanted: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
-    (key, service, take(holders, &wanted, &Holder::Service(key.clone())))
+    let requested: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
+    (key, service, allocate(holders, &requested, &Holder::Service(key.clone())))
 }
 
 /// Returns a lookup of the owner that prevents Gateways from using a port.
@@ -186,7 +186,7 @@ pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict>
     let mut holders = reserved_ports(view);
     holders.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), Holder::Cluster("the nodes' DNS"))));
     for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)) {
-        let reported = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
+        let reported = ingress_points(service).first().into_iter().flat_map(|point| point.ports.iter().flatten());
         holders.extend(reported.map(|status| ((status.protocol.clone(), status.port), Holder::Service(key.clone()))));
     }
     move |socket| owner(&holders, &(socket.protocol().into(), socket.port.into()))
@@ -197,19 +197,19 @@ pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
     let mut holders = reserved_ports(view);
     let mut services: Vec<_> =
         view.services.iter().filter(|(_, service)| is_node_load_balancer(view, service)).collect();
-    let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
+    let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|time| time.0);
     services.sort_by_cached_key(|(key, service)| (!has_its_ports(service), created(service), (*key).clone()));
 
-    let waiting = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));
+    let pending = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));
     let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut holders, service)).collect();
 
     // Ingresses rank after Services that already have their ports, and before pending ones.
     let ingresses = ports_of_ingresses(view).into_iter();
     let ingresses = ingresses
-        .filter_map(|port| take(&mut holders, &[port], &Holder::Cluster("the cluster's Ingresses")).err())
+        .filter_map(|port| allocate(&mut holders, &[port], &Holder::Cluster("the cluster's Ingresses")).err())
         .collect();
 
-    if !waiting.is_empty() {
+    if !pending.is_empty() {
         let gateways = gateways
             .into_iter()
             .map(|socket| ((socket.protocol().into(), socket.port.into()), Holder::Cluster("a Gateway")));
@@ -217,7 +217,7 @@ pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
             holders.entry(port).or_insert(holder);
         }
     }
-    granted.extend(waiting.into_iter().map(|service| grant(&mut holders, service)));
+    granted.extend(pending.into_iter().map(|service| grant(&mut holders, service)));
 
     Grants { services: granted, ingresses }
 }

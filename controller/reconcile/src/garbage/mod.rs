@@ -59,9 +59,11 @@ impl Controller for GarbageCollector {
             }
             // Enqueue owners that may be waiting for this dependent: it was deleted, or no longer references or blocks
             // them.
-            let now = change.after.iter().filter(|_| !is_replaced).flat_map(|after| after.owners.iter());
+            let current_owners = change.after.iter().filter(|_| !is_replaced).flat_map(|after| after.owners.iter());
             let is_unchanged = |owner: &Owner| {
-                now.clone().any(|current| current.uid == owner.uid && current.blocks_deletion >= owner.blocks_deletion)
+                current_owners
+                    .clone()
+                    .any(|current| current.uid == owner.uid && current.blocks_deletion >= owner.blocks_deletion)
             };
             keys.extend(before.owners.iter().filter(|owner| !is_unchanged(owner)).map(|owner| uid_key(&owner.uid)));
         }
@@ -69,19 +71,20 @@ impl Controller for GarbageCollector {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.identities().filter(|i| !i.owners.is_empty() || i.deleting).map(|i| uid_key(&i.uid)).collect()
+        view.identities()
+            .filter(|identity| !identity.owners.is_empty() || identity.deleting)
+            .map(|identity| uid_key(&identity.uid))
+            .collect()
     }
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(object) = context.view.identity(&key.name) else { return plan };
         if object.deleting {
+            let is_blocked = || context.view.dependents(&object.uid).any(|dependent| blocks(dependent, object));
             if object.finalizers.iter().any(|finalizer| finalizer == ORPHAN) {
                 orphan(context.view, object, &mut plan);
-            } else if waits_for_dependents(object)
-                && (bug!("foreground_does_not_wait")
-                    || !context.view.dependents(&object.uid).any(|dependent| blocks(dependent, object)))
-            {
+            } else if waits_for_dependents(object) && (bug!("foreground_does_not_wait") || !is_blocked()) {
                 plan.push(without_finalizer(object, FOREGROUND));
             } else if waits_for_dependents(object) && is_in_deletion_cycle(context.view, object) {
                 plan.push(unblock(object));
@@ -110,7 +113,7 @@ fn collect(context: &Context<'_>, object: &Identity, plan: &mut Plan) {
 
     let states: Vec<_> = object.owners.iter().map(|owner| (owner, owner_state(context.view, object, owner))).collect();
     let owners_in =
-        |wanted: OwnerState| states.iter().filter(move |(_, state)| *state == wanted).map(|(owner, _)| *owner);
+        |expected: OwnerState| states.iter().filter(move |(_, state)| *state == expected).map(|(owner, _)| *owner);
     if owners_in(OwnerState::Unknown).next().is_some() {
         plan.requeue_at(after(context.now, UNKNOWN_OWNER_RETRY));
         return;
@@ -157,9 +160,9 @@ fn blocks(dependent: &Identity, owner: &Identity) -> bool {
 /// Whether an object in foreground deletion transitively waits for itself.
 fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
     let mut seen = BTreeSet::new();
-    let mut next = vec![object];
+    let mut stack = vec![object];
 
-    while let Some(owner) = next.pop() {
+    while let Some(owner) = stack.pop() {
         for dependent in
             view.dependents(&owner.uid).filter(|dependent| blocks(dependent, owner) && waits_for_dependents(dependent))
         {
@@ -168,7 +171,7 @@ fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
             }
             let is_new = seen.insert(&dependent.uid);
             if is_new {
-                next.push(dependent);
+                stack.push(dependent);
             }
         }
     }
@@ -206,13 +209,13 @@ fn set_owners(object: &Identity, owners: Vec<Value>) -> Action {
 
 /// Clears `blockOwnerDeletion` on all of the object's owner references.
 fn unblock(object: &Identity) -> Action {
-    let free = object.owners.iter().map(|owner| reference(&Owner { blocks_deletion: false, ..owner.clone() }));
-    set_owners(object, free.collect())
+    let references = object.owners.iter().map(|owner| reference(&Owner { blocks_deletion: false, ..owner.clone() }));
+    set_owners(object, references.collect())
 }
 
 fn without_finalizer(object: &Identity, finalizer: &str) -> Action {
-    let left: Vec<_> = object.finalizers.iter().filter(|name| *name != finalizer).collect();
-    patch(object, "finalizers", json!(left))
+    let remaining: Vec<_> = object.finalizers.iter().filter(|name| *name != finalizer).collect();
+    patch(object, "finalizers", json!(remaining))
 }
 
 fn delete(object: &Identity, propagation: &'static str) -> Action {
@@ -228,8 +231,8 @@ fn delete(object: &Identity, propagation: &'static str) -> Action {
 
 fn orphan(view: &View, owner: &Identity, plan: &mut Plan) {
     for dependent in view.dependents(&owner.uid).filter(|_| !bug!("orphans_keep_their_owner")) {
-        let keep = dependent.owners.iter().filter(|other| other.uid != owner.uid).map(reference).collect();
-        plan.push(set_owners(dependent, keep));
+        let remaining = dependent.owners.iter().filter(|other| other.uid != owner.uid).map(reference).collect();
+        plan.push(set_owners(dependent, remaining));
     }
     if plan.actions.is_empty() {
         plan.push(without_finalizer(owner, ORPHAN));

@@ -20,6 +20,6 @@ pub fn is_decided(status: &JobStatus) -> bool {
 
 /// The time at which the Job finished.
 pub fn finished_at(status: &JobStatus) -> Option<Timestamp> {
-    let last = [FAILED[1], COMPLETE[1]].iter().find_map(|kind| true_condition(status, kind))?;
-    Some(last.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0))
+    let terminal = [FAILED[1], COMPLETE[1]].iter().find_map(|kind| true_condition(status, kind))?;
+    Some(terminal.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0))
 }

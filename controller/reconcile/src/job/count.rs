@@ -84,22 +84,22 @@ impl Tally {
         };
 
         let listed = status.uncounted_terminated_pods.clone().unwrap_or_default();
-        let held: BTreeMap<&str, &Arc<Pod>> =
+        let tracked: BTreeMap<&str, &Arc<Pod>> =
             job.pods.iter().filter(|pod| is_tracked(pod)).map(|pod| (pod.identity.uid.as_str(), pod)).collect();
         let mut settle = |uids: &Option<Vec<String>>, counter: &mut i32| {
-            let (waiting, counted): (Vec<_>, Vec<_>) =
-                uids.iter().flatten().cloned().partition(|uid| held.contains_key(&**uid));
+            let (unreleased, counted): (Vec<_>, Vec<_>) =
+                uids.iter().flatten().cloned().partition(|uid| tracked.contains_key(&**uid));
             *counter = counter.saturating_add(i32::try_from(counted.len()).unwrap_or(i32::MAX));
-            plan.actions.extend(waiting.iter().filter_map(|uid| release(held.get(&**uid)?)));
-            Some(waiting).filter(|waiting| !waiting.is_empty())
+            plan.actions.extend(unreleased.iter().filter_map(|uid| release(tracked.get(&**uid)?)));
+            Some(unreleased).filter(|unreleased| !unreleased.is_empty())
         };
         tally.uncounted.succeeded = settle(&listed.succeeded, &mut tally.succeeded);
         tally.uncounted.failed = settle(&listed.failed, &mut tally.failed);
 
-        let known: BTreeSet<&String> = listed.succeeded.iter().chain(&listed.failed).flatten().collect();
-        let is_new = |pod: &&Arc<Pod>| !known.contains(&pod.identity.uid) || bug!("pods_counted_twice");
+        let listed_uids: BTreeSet<&String> = listed.succeeded.iter().chain(&listed.failed).flatten().collect();
+        let is_new = |pod: &&Arc<Pod>| !listed_uids.contains(&pod.identity.uid) || bug!("pods_counted_twice");
         let mut budget = BURST;
-        for pod in held.into_values().filter(is_new) {
+        for pod in tracked.into_values().filter(is_new) {
             tally.is_partial = budget == 0;
             if tally.is_partial {
                 break;
@@ -140,9 +140,8 @@ impl Tally {
             plan.actions.extend(release(pod));
             true
         } else {
-            pod.is_deleting()
-                && (!job.waits_for_termination() || !is_terminating(pod))
-                && self.record_failure(job, pod, index, plan)
+            let counts_as_failed = pod.is_deleting() && (!job.waits_for_termination() || !is_terminating(pod));
+            counts_as_failed && self.record_failure(job, pod, index, plan)
         }
     }
 
@@ -179,17 +178,17 @@ impl Tally {
         true
     }
 
-    fn listed(list: &Option<Vec<String>>) -> i32 {
+    fn uid_count(list: &Option<Vec<String>>) -> i32 {
         list.as_ref().map_or(0, |list| i32::try_from(list.len()).unwrap_or(i32::MAX))
     }
 
     /// Succeeded pods, including uncounted ones.
     pub fn all_succeeded(&self) -> i32 {
-        self.succeeded.saturating_add(Self::listed(&self.uncounted.succeeded))
+        self.succeeded.saturating_add(Self::uid_count(&self.uncounted.succeeded))
     }
 
     pub fn all_failed(&self) -> i32 {
-        self.failed.saturating_add(Self::listed(&self.uncounted.failed))
+        self.failed.saturating_add(Self::uid_count(&self.uncounted.failed))
     }
 
     /// Whether no uncounted pods remain.

@@ -39,13 +39,13 @@ impl Indexes {
 
     fn insert_range(&mut self, mut first: i32, mut last: i32) {
         let touches = |(from, to): (i32, i32)| from <= last.saturating_add(1) && first <= to.saturating_add(1);
-        let (joined, mut rest): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(|range| touches(*range));
-        for (from, to) in joined {
+        let (merged, mut ranges): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(|range| touches(*range));
+        for (from, to) in merged {
             first = first.min(from);
             last = last.max(to);
         }
-        rest.insert(rest.partition_point(|(from, _)| *from < first), (first, last));
-        self.0 = rest;
+        ranges.insert(ranges.partition_point(|(from, _)| *from < first), (first, last));
+        self.0 = ranges;
     }
 
     pub fn len(&self) -> i32 {
@@ -68,17 +68,17 @@ impl Indexes {
             while let Some((_, last)) = self.range_of(next).or_else(|| other.range_of(next)) {
                 next = last.checked_add(1)?;
             }
-            let found = next;
+            let index = next;
             next = next.checked_add(1)?;
-            (found < end).then_some(found)
+            (index < end).then_some(index)
         })
     }
 }
 
 impl Display for Indexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, (first, last)) in self.0.iter().enumerate() {
-            let comma = if i > 0 { "," } else { "" };
+        for (position, (first, last)) in self.0.iter().enumerate() {
+            let comma = if position > 0 { "," } else { "" };
             match last - first {
                 0 => write!(f, "{comma}{first}")?,
                 1 => write!(f, "{comma}{first},{last}")?,

@@ -62,8 +62,8 @@ impl Controller for Jobs {
         }
         JOBS.affected_keys(view, change, |labels| {
             // Jobs select by their own UID. Only a Job with a manual selector adopts other pods.
-            let named = labels.get("batch.kubernetes.io/job-name").map(|name| Key::new(&change.key.namespace, name));
-            named.into_iter().collect()
+            let job_key = labels.get("batch.kubernetes.io/job-name").map(|name| Key::new(&change.key.namespace, name));
+            job_key.into_iter().collect()
         })
     }
 
@@ -88,11 +88,11 @@ impl Controller for Jobs {
 
         // Nothing can be created in a terminating namespace, so a failed pod would wait forever for its replacement.
         let namespace = context.view.namespaces.get(&Key::new("", parent.namespace()));
-        let stays =
+        let is_live =
             !parent.is_deleting() && namespace.is_none_or(|namespace| namespace.metadata.deletion_timestamp.is_none());
         match conditions::finished_at(&state.status) {
-            Some(ended) if stays => state.expire(context, ended, &mut plan),
-            None if stays => return state.plan(context, plan),
+            Some(finished_at) if is_live => state.expire(context, finished_at, &mut plan),
+            None if is_live => return state.plan(context, plan),
             _ => {}
         }
 
@@ -144,11 +144,11 @@ impl JobState<'_> {
     }
 
     /// Deletes a finished Job after `ttlSecondsAfterFinished`.
-    fn expire(&self, context: &Context<'_>, ended: jiff::Timestamp, plan: &mut Plan) {
-        let Some(kept) = self.spec.ttl_seconds_after_finished else { return };
-        let until = after(ended, SignedDuration::from_secs(i64::from(kept.max(0))));
-        if until > context.now {
-            return plan.requeue_at(until);
+    fn expire(&self, context: &Context<'_>, finished_at: jiff::Timestamp, plan: &mut Plan) {
+        let Some(ttl_seconds) = self.spec.ttl_seconds_after_finished else { return };
+        let expires_at = after(finished_at, SignedDuration::from_secs(i64::from(ttl_seconds.max(0))));
+        if expires_at > context.now {
+            return plan.requeue_at(expires_at);
         }
 
         plan.push(Action::Delete {

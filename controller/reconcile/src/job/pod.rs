@@ -6,7 +6,7 @@ use crate::action::Plan;
 use skiff_json::{Value, json};
 
 /// The environment variable with the completion index.
-const VARIABLE: &str = "JOB_COMPLETION_INDEX";
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 impl JobState<'_> {
     /// Creates a pod. `failures` is the failure count of its index.
@@ -40,9 +40,9 @@ impl JobState<'_> {
 /// A variable with the same name in the template takes precedence.
 fn add_index_env(container: &mut Value) {
     let mut variables: Vec<_> = container["env"].as_array().cloned().unwrap_or_default();
-    if !variables.iter().any(|variable| variable["name"] == VARIABLE) {
-        let from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
-        variables.push(json!({"name": VARIABLE, "valueFrom": from}));
+    if !variables.iter().any(|variable| variable["name"] == INDEX_VARIABLE) {
+        let value_from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
+        variables.push(json!({"name": INDEX_VARIABLE, "valueFrom": value_from}));
     }
     container["env"] = Value::Array(variables);
 }

@@ -16,22 +16,23 @@ pub enum FailureAction {
 
 pub fn failure_action(job: &JobState<'_>, pod: &Pod) -> FailureAction {
     let no_termination = Termination::default();
-    let end = pod.end.as_deref().unwrap_or(&no_termination);
+    let termination = pod.end.as_deref().unwrap_or(&no_termination);
     let rules = job.spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
     for (index, rule) in rules.enumerate() {
-        let of_code = rule.on_exit_codes.as_ref().and_then(|wanted| by_code(wanted, end));
-        let of_condition = || rule.on_pod_conditions.iter().flatten().find(|wanted| by_condition(wanted, end));
+        let exit_code_match = rule.on_exit_codes.as_ref().and_then(|pattern| match_exit_code(pattern, termination));
+        let condition_match =
+            || rule.on_pod_conditions.iter().flatten().find(|pattern| matches_condition(pattern, termination));
         let pod = &pod.identity.key;
 
-        let cause = match (of_code, of_condition()) {
+        let cause = match (exit_code_match, condition_match()) {
             (Some((container, code)), _) => {
                 format!(
                     "Container {container} for pod {pod} failed with exit code {code} matching {} rule at index {index}",
                     rule.action
                 )
             }
-            (None, Some(wanted)) => {
-                format!("Pod {pod} has condition {} matching {} rule at index {index}", wanted.type_, rule.action)
+            (None, Some(pattern)) => {
+                format!("Pod {pod} has condition {} matching {} rule at index {index}", pattern.type_, rule.action)
             }
             (None, None) => continue,
         };
@@ -47,14 +48,17 @@ pub fn failure_action(job: &JobState<'_>, pod: &Pod) -> FailureAction {
 }
 
 /// The first container with a matching exit code. Exit code 0 never matches.
-fn by_code<'e>(wanted: &PodFailurePolicyOnExitCodesRequirement, end: &'e Termination) -> Option<(&'e str, i32)> {
-    let is_selected = |name: &str| wanted.container_name.as_deref().is_none_or(|selected| selected == name);
-    let matches = |code: i32| code != 0 && wanted.values.contains(&code) == (wanted.operator == "In");
-    let found = end.exits.iter().find(|(name, code)| is_selected(name) && matches(*code))?;
-    Some((&found.0, found.1))
+fn match_exit_code<'e>(
+    requirement: &PodFailurePolicyOnExitCodesRequirement,
+    termination: &'e Termination,
+) -> Option<(&'e str, i32)> {
+    let is_selected = |name: &str| requirement.container_name.as_deref().is_none_or(|selected| selected == name);
+    let matches = |code: i32| code != 0 && requirement.values.contains(&code) == (requirement.operator == "In");
+    let exit = termination.exits.iter().find(|(name, code)| is_selected(name) && matches(*code))?;
+    Some((&exit.0, exit.1))
 }
 
-fn by_condition(wanted: &PodFailurePolicyOnPodConditionsPattern, end: &Termination) -> bool {
-    let status = wanted.status.as_deref().unwrap_or("True");
-    end.conditions.iter().any(|(kind, actual)| *kind == wanted.type_ && actual == status)
+fn matches_condition(pattern: &PodFailurePolicyOnPodConditionsPattern, termination: &Termination) -> bool {
+    let status = pattern.status.as_deref().unwrap_or("True");
+    termination.conditions.iter().any(|(kind, actual)| *kind == pattern.type_ && actual == status)
 }

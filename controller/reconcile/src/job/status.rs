@@ -18,8 +18,8 @@ impl JobState<'_> {
         active: i32,
         plan: &mut Plan,
     ) {
-        let count = |counts: &dyn Fn(&Pod) -> bool| {
-            i32::try_from(self.pods.iter().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
+        let count = |predicate: &dyn Fn(&Pod) -> bool| {
+            i32::try_from(self.pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(i32::MAX)
         };
         let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
@@ -40,7 +40,7 @@ impl JobState<'_> {
             uncounted_terminated_pods: Some(tally.uncounted.clone()),
         };
 
-        let wants_more = active < self.wanted(tally, verdict.is_some());
+        let needs_more_pods = active < self.wanted(tally, verdict.is_some());
         // Events are recorded after the status update.
         let mut events = Vec::new();
         if verdict.is_none() {
@@ -53,10 +53,10 @@ impl JobState<'_> {
             self.set_verdict(context, &mut new, &verdict, is_final, &mut events);
         }
 
-        if let Some(list) = &mut new.conditions {
-            list.retain(|condition| condition.type_ != FAILURE || wants_more);
+        if let Some(conditions) = &mut new.conditions {
+            conditions.retain(|condition| condition.type_ != FAILURE || needs_more_pods);
         }
-        new.conditions = new.conditions.filter(|list| !list.is_empty());
+        new.conditions = new.conditions.filter(|conditions| !conditions.is_empty());
 
         if new != self.status {
             let object = Job { status: Some(new), ..self.job.clone() };
@@ -71,7 +71,7 @@ impl JobState<'_> {
 
     fn set_suspension(&self, context: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
         if self.is_suspended() {
-            let is_changed = set(context, new, SUSPENDED, "True", "JobSuspended", "Job suspended");
+            let is_changed = set_condition(context, new, SUSPENDED, "True", "JobSuspended", "Job suspended");
             if is_changed {
                 events.push(self.parent.event(SUSPENDED, "Job suspended".into()));
             }
@@ -81,7 +81,7 @@ impl JobState<'_> {
         }
 
         let was_suspended = new.conditions.iter().flatten().any(|condition| condition.type_ == SUSPENDED);
-        let is_resumed = was_suspended && set(context, new, SUSPENDED, "False", "JobResumed", "Job resumed");
+        let is_resumed = was_suspended && set_condition(context, new, SUSPENDED, "False", "JobResumed", "Job resumed");
         if is_resumed {
             events.push(self.parent.event("Resumed", "Job resumed".into()));
             new.start_time = None;
@@ -97,14 +97,14 @@ impl JobState<'_> {
         is_final: bool,
         events: &mut Vec<Action>,
     ) {
-        let [interim, reached] = if verdict.is_success { COMPLETE } else { FAILED };
+        let [interim, terminal] = if verdict.is_success { COMPLETE } else { FAILED };
         let Verdict { reason, message, .. } = verdict;
-        set(context, new, interim, "True", reason, message);
+        set_condition(context, new, interim, "True", reason, message);
         if !is_final {
             return;
         }
 
-        let is_changed = set(context, new, reached, "True", reason, message);
+        let is_changed = set_condition(context, new, terminal, "True", reason, message);
         if !is_changed {
             return;
         }
@@ -119,14 +119,21 @@ impl JobState<'_> {
 }
 
 /// Sets a condition. Returns true if it changed.
-fn set(context: &Context<'_>, status: &mut JobStatus, kind: &str, state: &str, reason: &str, message: &str) -> bool {
-    let list = status.conditions.get_or_insert_default();
-    if list.iter().any(|condition| condition.type_ == kind && condition.status == state) {
+fn set_condition(
+    context: &Context<'_>,
+    status: &mut JobStatus,
+    kind: &str,
+    state: &str,
+    reason: &str,
+    message: &str,
+) -> bool {
+    let conditions = status.conditions.get_or_insert_default();
+    if conditions.iter().any(|condition| condition.type_ == kind && condition.status == state) {
         return false;
     }
 
-    list.retain(|condition| condition.type_ != kind);
-    list.push(JobCondition {
+    conditions.retain(|condition| condition.type_ != kind);
+    conditions.push(JobCondition {
         last_probe_time: Some(time(context.now)),
         last_transition_time: Some(time(context.now)),
         message: Some(message.into()),

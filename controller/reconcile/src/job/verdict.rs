@@ -52,9 +52,9 @@ fn failure(context: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut 
 
     // The deadline restarts after a suspension.
     let is_running = !job.is_suspended() && true_condition(&job.status, SUSPENDED).is_none();
-    let started = job.status.start_time.as_ref().map(|time| time.0).filter(|_| is_running);
-    if let (Some(started), Some(seconds)) = (started, job.spec.active_deadline_seconds) {
-        let deadline = after(started, SignedDuration::from_secs(seconds));
+    let started_at = job.status.start_time.as_ref().map(|time| time.0).filter(|_| is_running);
+    if let (Some(started_at), Some(seconds)) = (started_at, job.spec.active_deadline_seconds) {
+        let deadline = after(started_at, SignedDuration::from_secs(seconds));
         if deadline <= context.now {
             return Some(("DeadlineExceeded", "Job was active longer than specified deadline".into()));
         }
@@ -62,12 +62,12 @@ fn failure(context: &Context<'_>, job: &JobState<'_>, tally: &Tally, plan: &mut 
     }
 
     let failed = tally.failed_indexes.len();
-    if job.spec.max_failed_indexes.is_some_and(|most| failed > most) {
+    if job.spec.max_failed_indexes.is_some_and(|max_failed| failed > max_failed) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(("MaxFailedIndexesExceeded", message.into()));
     }
-    let all_indexes_done = failed > 0 && tally.completed.len().saturating_add(failed) >= job.completions();
-    all_indexes_done.then(|| ("FailedIndexes", "Job has failed indexes".into()))
+    let are_all_indexes_done = failed > 0 && tally.completed.len().saturating_add(failed) >= job.completions();
+    are_all_indexes_done.then(|| ("FailedIndexes", "Job has failed indexes".into()))
 }
 
 /// Whether the pod's containers restart in place (`OnFailure`).
@@ -79,21 +79,21 @@ fn restarts_in_place(job: &JobState<'_>, pod: &Pod) -> bool {
 fn success(job: &JobState<'_>, tally: &Tally) -> Option<Cause> {
     let rules = job.spec.success_policy.iter().flat_map(|policy| &policy.rules);
     for (index, rule) in rules.enumerate() {
-        let named = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse(text, job.completions()));
-        let (done, wanted) = match &named {
-            Some(named) => (tally.completed.common(named), named.len()),
+        let required_indexes = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse(text, job.completions()));
+        let (succeeded, required) = match &required_indexes {
+            Some(required_indexes) => (tally.completed.common(required_indexes), required_indexes.len()),
             None => (tally.completed.len(), job.completions()),
         };
-        if done >= rule.succeeded_count.unwrap_or(wanted) {
+        if succeeded >= rule.succeeded_count.unwrap_or(required) {
             return Some(("SuccessPolicy", format!("Matched rules at index {index}")));
         }
     }
 
     let succeeded = tally.all_succeeded();
-    let is_enough = match job.spec.completions {
-        Some(wanted) => succeeded >= wanted,
+    let is_complete = match job.spec.completions {
+        Some(required) => succeeded >= required,
         // A work queue: the first success means that the queue is empty, and the running pods finish their items.
         None => succeeded > 0 && !job.pods.iter().any(|pod| !pod.is_finished()),
     };
-    is_enough.then(|| ("CompletionsReached", "Reached expected number of succeeded pods".into()))
+    is_complete.then(|| ("CompletionsReached", "Reached expected number of succeeded pods".into()))
 }

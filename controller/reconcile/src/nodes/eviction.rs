@@ -40,9 +40,9 @@ pub fn plan(context: &Context<'_>, node: &Node, plan: &mut Plan) {
         if is_fenced || !pods::is_active(pod) {
             continue;
         }
-        match evict_at(pod, &taints) {
-            Some((at, taint)) if at <= context.now => evict(context, node, pod, taint, plan),
-            Some((at, _)) => plan.requeue_at(at),
+        match eviction_deadline(pod, &taints) {
+            Some((deadline, taint)) if deadline <= context.now => evict(context, node, pod, taint, plan),
+            Some((deadline, _)) => plan.requeue_at(deadline),
             None => {}
         }
     }
@@ -50,7 +50,7 @@ pub fn plan(context: &Context<'_>, node: &Node, plan: &mut Plan) {
 
 /// The taints that evict pods. For a lost node, the unreachable taint is derived from liveness and not read from the
 /// Node.
-fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
+fn taints(node: &Node, lost_since: Option<Timestamp>) -> Vec<Taint> {
     let spec = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     let mut taints: Vec<_> = spec
         .into_iter()
@@ -59,30 +59,30 @@ fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
         .cloned()
         .collect();
 
-    if let Some(since) = lost {
+    if let Some(since) = lost_since {
         taints.retain(|taint| taint.key != NOT_READY);
-        let silence = Taint { time_added: Some(Time(since)), ..Taint::default() };
-        taints.push(Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..silence });
+        let timestamped = Taint { time_added: Some(Time(since)), ..Taint::default() };
+        taints.push(Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..timestamped });
     }
 
     taints
 }
 
 /// The time at which the pod must be evicted and the taint responsible, or None if it may stay.
-fn evict_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)> {
-    let leaves = taints.iter().filter_map(|taint| {
-        let stay = match pods::toleration(pod, taint) {
+fn eviction_deadline<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)> {
+    let deadlines = taints.iter().filter_map(|taint| {
+        let grace = match pods::toleration(pod, taint) {
             Some(toleration) => SignedDuration::from_secs(toleration.toleration_seconds?.max(0)),
             None if taint.key == UNREACHABLE => DEFAULT_TOLERATION,
             None => SignedDuration::ZERO,
         };
         // This plan also sets a missing `timeAdded`. Until then, only pods with no toleration are evicted.
         match &taint.time_added {
-            Some(since) => Some((after(since.0, stay), taint)),
-            None => stay.is_zero().then_some((Timestamp::MIN, taint)),
+            Some(since) => Some((after(since.0, grace), taint)),
+            None => grace.is_zero().then_some((Timestamp::MIN, taint)),
         }
     });
-    leaves.min_by_key(|(at, _)| *at)
+    deadlines.min_by_key(|(deadline, _)| *deadline)
 }
 
 fn evict(context: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan) {

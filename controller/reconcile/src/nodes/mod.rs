@@ -78,10 +78,10 @@ impl Controller for Nodes {
 }
 
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-const MEMORY: &str = "node.kubernetes.io/memory-pressure";
-const DISK: &str = "node.kubernetes.io/disk-pressure";
-const PIDS: &str = "node.kubernetes.io/pid-pressure";
-const NETWORK: &str = "node.kubernetes.io/network-unavailable";
+const MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
+const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+const PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
+const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 
 pub fn is_ready(node: &Node) -> bool {
     ready_status(node) == Some("True")
@@ -165,7 +165,7 @@ fn set_condition(conditions: &mut Vec<NodeCondition>, new: NodeCondition) {
 fn sync_taints(context: &Context<'_>, node: &Arc<Node>, is_lost: bool, plan: &mut Plan) {
     let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     let status = if is_lost { Some("Unknown") } else { ready_status(node) };
-    let (unreachable, not_ready) = match status {
+    let (is_unreachable, is_not_ready) = match status {
         Some("True") => (false, false),
         Some("Unknown") => (true, false),
         _ => (false, true),
@@ -175,23 +175,23 @@ fn sync_taints(context: &Context<'_>, node: &Arc<Node>, is_lost: bool, plan: &mu
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
         conditions.into_iter().flatten().any(|condition| condition.type_ == type_ && condition.status == "True")
     };
-    let wanted = [
-        (MEMORY, "NoSchedule", has_condition("MemoryPressure")),
-        (DISK, "NoSchedule", has_condition("DiskPressure")),
-        (PIDS, "NoSchedule", has_condition("PIDPressure")),
-        (NETWORK, "NoSchedule", has_condition("NetworkUnavailable")),
-        (UNREACHABLE, "NoSchedule", unreachable),
-        (UNREACHABLE, "NoExecute", unreachable),
-        (NOT_READY, "NoSchedule", not_ready),
-        (NOT_READY, "NoExecute", not_ready),
+    let condition_taints = [
+        (MEMORY_PRESSURE, "NoSchedule", has_condition("MemoryPressure")),
+        (DISK_PRESSURE, "NoSchedule", has_condition("DiskPressure")),
+        (PID_PRESSURE, "NoSchedule", has_condition("PIDPressure")),
+        (NETWORK_UNAVAILABLE, "NoSchedule", has_condition("NetworkUnavailable")),
+        (UNREACHABLE, "NoSchedule", is_unreachable),
+        (UNREACHABLE, "NoExecute", is_unreachable),
+        (NOT_READY, "NoSchedule", is_not_ready),
+        (NOT_READY, "NoExecute", is_not_ready),
         (UNSCHEDULABLE, "NoSchedule", is_cordoned),
     ];
 
     let old = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut taints = old.clone();
-    for (key, effect, wanted) in wanted {
+    for (key, effect, is_desired) in condition_taints {
         let is_match = |taint: &Taint| taint.key == key && taint.effect == effect;
-        match (taints.iter().any(is_match), wanted) {
+        match (taints.iter().any(is_match), is_desired) {
             (false, true) => taints.push(Taint {
                 key: key.into(),
                 effect: effect.into(),

@@ -40,14 +40,14 @@ impl Controller for Subnets {
             return plan;
         }
 
-        let in_turn =
+        let subnets_of =
             |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free_subnets(range, context.view)).peekable();
-        let mut free: Vec<_> = families(context).map(in_turn).collect();
+        let mut free: Vec<_> = families(context).map(subnets_of).collect();
         for node in unassigned {
             let is_stuck = skiff_types::bug!("subnets_taken_at_once");
-            let next: Option<Vec<_>> =
+            let cidrs: Option<Vec<_>> =
                 free.iter_mut().map(|free| if is_stuck { free.peek().cloned() } else { free.next() }).collect();
-            plan.push(match next {
+            plan.push(match cidrs {
                 Some(cidrs) => assign(node, &cidrs),
                 None => {
                     let message = "No pod CIDR is available for this node; add a range to --cluster-cidr";
@@ -71,9 +71,9 @@ fn capacity(context: &Context<'_>) -> u32 {
 /// The ranges grouped by IP family, primary family first.
 fn families(context: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
     let ranges = &context.settings.pod_ranges;
-    let (first, other): (Vec<PodRange>, _) =
+    let (primary, secondary): (Vec<PodRange>, _) =
         ranges.iter().partition(|range| range.base.is_ipv4() == ranges[0].base.is_ipv4());
-    [first, other].into_iter().filter(|ranges| !ranges.is_empty())
+    [primary, secondary].into_iter().filter(|ranges| !ranges.is_empty())
 }
 
 fn subnet_count(range: &PodRange) -> u32 {
@@ -84,34 +84,34 @@ fn subnet_count(range: &PodRange) -> u32 {
 /// configuration.
 fn free_subnets(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     // Addresses of both families are left-aligned in a u128, and a subnet is numbered by its prefix bits.
-    let top = |ip| match ip {
+    let left_aligned = |ip| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,
         IpAddr::V6(ip) => ip.to_bits(),
     };
-    let below = 128_u32.saturating_sub(range.node_prefix.into());
+    let host_bits = 128_u32.saturating_sub(range.node_prefix.into());
     let span = |text: &String| {
-        let taken = skiff_types::cidr::Cidr::lenient(text).filter(|taken| taken.is_of_family(range.base))?;
-        let first = top(taken.base());
-        let rest = u128::MAX.unbounded_shr(taken.prefix().into());
-        Some((first.unbounded_shr(below), (first | rest).unbounded_shr(below)))
+        let cidr = skiff_types::cidr::Cidr::lenient(text).filter(|cidr| cidr.is_of_family(range.base))?;
+        let first = left_aligned(cidr.base());
+        let host_mask = u128::MAX.unbounded_shr(cidr.prefix().into());
+        Some((first.unbounded_shr(host_bits), (first | host_mask).unbounded_shr(host_bits)))
     };
 
     let specs = view.nodes.values().filter_map(|node| node.spec.as_ref());
-    let mut taken: Vec<_> =
+    let mut allocated: Vec<_> =
         specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten())).filter_map(span).collect();
 
-    let mut next = top(range.base).unbounded_shr(below);
+    let mut next = left_aligned(range.base).unbounded_shr(host_bits);
     let end = next.saturating_add(subnet_count(&range).into());
-    taken.push((end, end));
-    taken.sort_unstable();
+    allocated.push((end, end));
+    allocated.sort_unstable();
 
-    let gaps = taken.into_iter().flat_map(move |(first, last)| {
+    let gaps = allocated.into_iter().flat_map(move |(first, last)| {
         let gap = next..first.min(end);
         next = next.max(last.saturating_add(1));
         gap
     });
-    gaps.map(move |part| {
-        let bits = part.unbounded_shl(below);
+    gaps.map(move |subnet_number| {
+        let bits = subnet_number.unbounded_shl(host_bits);
         let base =
             if range.base.is_ipv4() { IpAddr::V4(((bits >> 96) as u32).into()) } else { IpAddr::V6(bits.into()) };
         format!("{base}/{}", range.node_prefix)

@@ -39,21 +39,22 @@ impl Controller for FinishedPods {
 
     fn plan(&self, context: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let beyond = excess_pods(context.view, THRESHOLD);
-        plan.requeue_at(after(context.now, if beyond.len() > BURST { BACKLOG_INTERVAL } else { INTERVAL }));
-        plan.actions.extend(beyond.iter().take(BURST).map(|(key, pod)| force_delete(key, pod)));
+        let excess = excess_pods(context.view, THRESHOLD);
+        plan.requeue_at(after(context.now, if excess.len() > BURST { BACKLOG_INTERVAL } else { INTERVAL }));
+        plan.actions.extend(excess.iter().take(BURST).map(|(key, pod)| force_delete(key, pod)));
         plan
     }
 }
 
-/// The oldest terminated pods beyond the `kept` newest. Pods with finalizers, such as uncounted Job pods, are excluded.
-pub fn excess_pods(view: &View, kept: usize) -> Vec<(&Key, &Arc<Pod>)> {
-    let is_left = |pod: &Pod| pod.is_finished() && !pod.is_deleting() && pod.identity.finalizers.is_empty();
-    let mut ended: Vec<_> = view.pods.iter().filter(|(_, pod)| is_left(pod)).collect();
-    let excess = ended.len().saturating_sub(kept);
+/// The oldest terminated pods beyond the `limit` newest. Pods with finalizers, such as uncounted Job pods, are
+/// excluded.
+pub fn excess_pods(view: &View, limit: usize) -> Vec<(&Key, &Arc<Pod>)> {
+    let is_collectable = |pod: &Pod| pod.is_finished() && !pod.is_deleting() && pod.identity.finalizers.is_empty();
+    let mut terminated: Vec<_> = view.pods.iter().filter(|(_, pod)| is_collectable(pod)).collect();
+    let excess = terminated.len().saturating_sub(limit);
     if excess > 0 {
-        ended.sort_by_key(|(key, pod)| (pod.created, *key));
+        terminated.sort_by_key(|(key, pod)| (pod.created, *key));
     }
-    ended.truncate(excess);
-    ended
+    terminated.truncate(excess);
+    terminated
 }

@@ -104,9 +104,9 @@ fn is_out_of_service(node: &Node) -> bool {
 
 /// Finishes a deletion that a server began before it crashed, and that no node will finish.
 fn collect_unscheduled(context: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
-    let is_recent = |at: &Timestamp| context.now.duration_since(*at).abs() < DELETION_TIME;
+    let is_recent = |deleted_at: &Timestamp| context.now.duration_since(*deleted_at).abs() < DELETION_TIME;
     match pod.deleted.filter(is_recent) {
-        Some(at) => plan.requeue_at(after(at, DELETION_TIME)),
+        Some(deleted_at) => plan.requeue_at(after(deleted_at, DELETION_TIME)),
         None => plan.push(force_delete(key, pod)),
     }
 }
@@ -123,11 +123,11 @@ fn is_fenced(view: &View, pod: &Pod) -> bool {
 
 /// Whether a fenced pod of an earlier Node of this name may be about to be replaced. The node gets no lease meanwhile.
 pub fn has_orphaned_pods(view: &View, node: &Node) -> bool {
-    let joined = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    let is_from_before = |pod: &Pod| joined.is_none_or(|joined| pod.created <= Some(joined));
+    let joined_at = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let predates_node = |pod: &Pod| joined_at.is_none_or(|joined_at| pod.created <= Some(joined_at));
 
     view.pods_on(node.metadata.name.as_deref().unwrap_or_default())
-        .any(|(_, pod)| is_marked_orphaned(pod) && !pod.is_finished() && is_from_before(pod) && is_fenced(view, pod))
+        .any(|(_, pod)| is_marked_orphaned(pod) && !pod.is_finished() && predates_node(pod) && is_fenced(view, pod))
 }
 
 /// Handles a pod whose Node is gone.
@@ -172,9 +172,9 @@ fn clear_stale_disruption(context: &Context<'_>, pod: &Pod, plan: &mut Plan) {
     let condition =
         pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() != Some("TerminationByKubelet"));
     let Some(condition) = condition.filter(|_| pods::is_active(pod)) else { return };
-    let until = condition.since.map_or(context.now, |since| after(since, DISRUPTION_TIMEOUT));
-    if until > context.now {
-        plan.requeue_at(until);
+    let expires_at = condition.since.map_or(context.now, |since| after(since, DISRUPTION_TIMEOUT));
+    if expires_at > context.now {
+        plan.requeue_at(expires_at);
     } else {
         plan.push(pods::clear_disrupted(pod, context.now));
     }

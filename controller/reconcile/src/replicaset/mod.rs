@@ -54,11 +54,11 @@ impl Controller for ReplicaSets {
     }
 
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let Some(kept) = context.view.replica_sets.get(key) else { return Plan::default() };
-        let set = kept.packed.read();
+        let Some(cached) = context.view.replica_sets.get(key) else { return Plan::default() };
+        let set = cached.packed.read();
         let with_status = |status| value(&ReplicaSet { status: Some(status), ..set.clone() });
         let parent = Parent { workload: &SETS, meta: &set.metadata };
-        ReplicaSetState { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(context)
+        ReplicaSetState { parent, set: &set, selector: &cached.selector, with_status: &with_status }.plan(context)
     }
 
     fn reports_rejection(&self, rejected: &Action) -> bool {
@@ -96,17 +96,18 @@ impl ReplicaSetState<'_> {
 
         let claimed = self.parent.claim(context.view, |pod| matches(self.selector, Some(&pod.labels)), &mut plan);
         let terminating = claimed.iter().filter(|pod| pod.is_deleting() && !pod.is_finished()).count();
-        let ended: Vec<_> = claimed.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).cloned().collect();
+        let terminated: Vec<_> =
+            claimed.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).cloned().collect();
         let is_counted = |pod: &Pod| pods::is_active(pod) || bug!("finished_pods_count") && !pod.is_deleting();
         let mut replicas = Replica::group(claimed.into_iter().filter(|pod| is_counted(pod)).collect());
         let active: Vec<_> = replicas.iter().map(|replica| replica.serving().clone()).collect();
 
         if !self.parent.is_deleting() {
-            let wanted = spec.replicas.unwrap_or(1).max(0) as usize;
-            if active.len() < wanted && !(bug!("last_pod_not_made") && active.len() + 1 == wanted) {
-                self.create(context, wanted - active.len(), (&ended, &active), &mut plan);
+            let desired = spec.replicas.unwrap_or(1).max(0) as usize;
+            if active.len() < desired && !(bug!("last_pod_not_made") && active.len() + 1 == desired) {
+                self.create(context, desired - active.len(), (&terminated, &active), &mut plan);
             } else {
-                self.remove(context.view, &mut replicas, active.len().saturating_sub(wanted), &mut plan);
+                self.remove(context.view, &mut replicas, active.len().saturating_sub(desired), &mut plan);
             }
             for replica in &replicas {
                 self.plan_spares(context, replica, &mut plan);
@@ -122,19 +123,19 @@ impl ReplicaSetState<'_> {
         &self,
         context: &Context<'_>,
         missing: usize,
-        (ended, active): (&[Arc<Pod>], &[Arc<Pod>]),
+        (terminated, active): (&[Arc<Pod>], &[Arc<Pod>]),
         plan: &mut Plan,
     ) {
         let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
-        let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, context.now)).collect();
-        for until in &waits {
-            plan.requeue_at(*until);
+        let retry_times: Vec<_> = terminated.iter().filter_map(|pod| backoff::waits_until(pod, context.now)).collect();
+        for retry_at in &retry_times {
+            plan.requeue_at(*retry_at);
         }
 
-        let mut failures = backoff::open(ended, active, context.now).into_iter();
-        let blueprint = self.parent.pod(template);
-        for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
-            let mut pod = blueprint.clone();
+        let mut failures = backoff::open(terminated, active, context.now).into_iter();
+        let base_pod = self.parent.pod(template);
+        for _ in 0..missing.saturating_sub(retry_times.len()).min(create_burst(template)) {
+            let mut pod = base_pod.clone();
             backoff::annotate(&mut pod, failures.next().unwrap_or(0));
             self.parent.create(pod, plan);
         }
@@ -146,8 +147,8 @@ impl ReplicaSetState<'_> {
             return;
         }
 
-        let doubled = related_per_node(view, self.set);
-        replicas.sort_by_cached_key(|replica| rank(replica.serving(), &doubled));
+        let pods_per_node = related_per_node(view, self.set);
+        replicas.sort_by_cached_key(|replica| rank(replica.serving(), &pods_per_node));
         for pod in replicas.drain(..count).take(BURST).flat_map(|replica| replica.0) {
             self.parent.delete(&pod, plan);
         }

@@ -55,7 +55,8 @@ pub fn related_per_node(view: &View, set: &ReplicaSet) -> BTreeMap<String, usize
     let identities = siblings.map(|(_, sibling)| &sibling.packed.identity);
     let siblings = identities
         .filter(|identity| owner.is_some() && identity.controller().map(|controller| controller.uid.as_str()) == owner);
-    let related: BTreeSet<&str> = siblings.map(|i| i.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
+    let related: BTreeSet<&str> =
+        siblings.map(|identity| identity.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
 
     let mut count = BTreeMap::new();
     for (_, pod) in related.into_iter().flat_map(|uid| view.pods_of(uid)).filter(|(_, pod)| pods::is_active(pod)) {

@@ -33,8 +33,9 @@ impl Controller for ReplicationControllers {
         }
         REPLICATION_CONTROLLERS.affected_keys(view, change, |labels| {
             let controllers = view.replication_controllers.namespace(&change.key.namespace);
-            let fit = controllers.filter(|(_, controller)| matches(&selector(&selector_of(controller)), Some(labels)));
-            fit.map(|(key, _)| key.clone()).collect()
+            let matching =
+                controllers.filter(|(_, controller)| matches(&selector(&selector_of(controller)), Some(labels)));
+            matching.map(|(key, _)| key.clone()).collect()
         })
     }
 

@@ -64,30 +64,32 @@ fn takes_over(context: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
     let node = pod.node.as_deref().and_then(|name| context.view.nodes.get(&Key::new("", name)));
     pods::availability(context, pod, 0).is_ok()
         || !spares.iter().any(|spare| spare.is_ready())
-        || node.and_then(|node| nodes::ready_since(node)).is_some_and(|back| after(back, READY_WITHIN) <= context.now)
+        || node
+            .and_then(|node| nodes::ready_since(node))
+            .is_some_and(|ready_since| after(ready_since, READY_WITHIN) <= context.now)
 }
 
 impl ReplicaSetState<'_> {
     /// Creates or deletes the spares of one replica.
     pub(super) fn plan_spares(&self, context: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
-        let Some(at) = pods.iter().position(|pod| !is_on_lost_node(context, pod)) else {
+        let Some(index) = pods.iter().position(|pod| !is_on_lost_node(context, pod)) else {
             return self.add_spare(context, pods, plan);
         };
-        let kept = &pods[at];
-        let spares = &pods[at + 1..];
+        let survivor = &pods[index];
+        let spares = &pods[index + 1..];
 
-        if !spares.is_empty() && takes_over(context, kept, spares) && !bug!("spares_stay") {
+        if !spares.is_empty() && takes_over(context, survivor, spares) && !bug!("spares_stay") {
             for spare in spares {
                 plan.push(parent::delete(spare));
                 let spare = &spare.identity.key.name;
-                let kept = &kept.identity.key.name;
-                plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {kept} is back")));
+                let survivor = &survivor.identity.key.name;
+                plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {survivor} is back")));
             }
         } else if pods.len() > 1 {
             plan.requeue_at(after(context.now, POLL));
-        } else if kept.spare_for.is_some() && kept.is_unschedulable {
+        } else if survivor.spare_for.is_some() && survivor.is_unschedulable {
             // Its original is gone. Replace it with a regular pod, which may preempt others.
-            self.parent.delete(kept, plan);
+            self.parent.delete(survivor, plan);
         }
     }
 
@@ -96,17 +98,17 @@ impl ReplicaSetState<'_> {
         let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
         let is_pinned =
             template.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|name| !name.is_empty()));
-        let Some(last) = pods.last().filter(|_| !is_pinned) else { return };
-        if policy(context.view, context.settings.stateful_failover, last) != Policy::Spare {
+        let Some(newest) = pods.last().filter(|_| !is_pinned) else { return };
+        if policy(context.view, context.settings.stateful_failover, newest) != Policy::Spare {
             return;
         }
 
-        match spare_due(context, last) {
+        match spare_due(context, newest) {
             Some(due) if due <= context.now => {
                 let mut object = self.parent.pod(template);
-                object["metadata"]["annotations"][SPARE_FOR] = last.replica_id().into();
-                let name = &last.identity.key.name;
-                let node = last.node.as_deref().unwrap_or_default();
+                object["metadata"]["annotations"][SPARE_FOR] = newest.replica_id().into();
+                let name = &newest.identity.key.name;
+                let node = newest.node.as_deref().unwrap_or_default();
                 let message = format!("Created spare pod * for {name}: node {node} stopped sending heartbeats");
                 let announce = Some(self.parent.note("SpareCreated", message));
                 plan.push(Action::Create { resource: pods::resource(), object, announce });

@@ -30,17 +30,17 @@ pub fn status(
     for pod in active {
         match pods::availability(context, pod, spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => available += 1,
-            Err(Some(at)) => plan.requeue_at(at),
+            Err(Some(available_at)) => plan.requeue_at(available_at),
             Err(None) => {}
         }
     }
 
     let count = |count: usize| Some(count as i32).filter(|count| *count != 0);
     let old = set.status.clone().unwrap_or_default();
-    let missing = (active.len() as i64) < i64::from(spec.replicas.unwrap_or(1));
+    let is_missing_pods = (active.len() as i64) < i64::from(spec.replicas.unwrap_or(1));
     let mut retained = old.conditions.clone();
     if let Some(list) = &mut retained {
-        list.retain(|condition| condition.type_ != FAILURE || missing);
+        list.retain(|condition| condition.type_ != FAILURE || is_missing_pods);
     }
     let retained = retained.filter(|list| !list.is_empty());
 

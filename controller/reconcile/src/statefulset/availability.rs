@@ -21,7 +21,7 @@ const STUCK: SignedDuration = SignedDuration::from_mins(1);
 pub struct UpdateBudget {
     allowed: usize,
     /// Members that are missing or unavailable.
-    away: usize,
+    unavailable_count: usize,
     /// Those that will recover without intervention: missing, terminating, or starting with the desired template.
     recovering: usize,
     /// No member has been available for a while.
@@ -31,9 +31,9 @@ pub struct UpdateBudget {
 /// Whether a pod that is not ready is unlikely to recover: it has never been ready, or not for [`STUCK`].
 pub fn is_broken(context: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
     let since = pod.ready.as_ref().and_then(|ready| ready.since).filter(|_| pod.was_ready);
-    let deadline = since.map(|since| after(since, STUCK)).filter(|at| *at > context.now);
-    if let Some(at) = deadline {
-        plan.requeue_at(at);
+    let deadline = since.map(|since| after(since, STUCK)).filter(|deadline| *deadline > context.now);
+    if let Some(deadline) = deadline {
+        plan.requeue_at(deadline);
     }
     deadline.is_none()
 }
@@ -46,21 +46,23 @@ impl StatefulSetState<'_> {
 
         let present = || self.pods.range(self.wanted.clone());
         let unavailable: Vec<_> = present().filter(|(_, pod)| !self.serves(context, pod, plan)).collect();
-        let is_recovering = |number: i32, pod: &Pod| !pods::is_active(pod) || !self.is_outdated(number, pod);
+        let is_recovering = |ordinal: i32, pod: &Pod| !pods::is_active(pod) || !self.is_outdated(ordinal, pod);
         let missing = self.wanted.len().saturating_sub(present().count());
 
-        let last =
+        let last_unready_at =
             unavailable.iter().filter_map(|(_, pod)| pod.ready.as_ref().filter(|ready| !ready.holds)?.since).max();
-        let stuck_at = last.filter(|_| unavailable.len() == self.wanted.len()).map(|last| after(last, STUCK));
-        if let Some(at) = stuck_at.filter(|at| *at > context.now) {
-            plan.requeue_at(at);
+        let stuck_at = last_unready_at
+            .filter(|_| unavailable.len() == self.wanted.len())
+            .map(|last_unready_at| after(last_unready_at, STUCK));
+        if let Some(deadline) = stuck_at.filter(|deadline| *deadline > context.now) {
+            plan.requeue_at(deadline);
         }
 
         UpdateBudget {
             allowed: usize::try_from(allowed).unwrap_or(1),
-            away: missing + unavailable.len(),
-            is_stuck: stuck_at.is_some_and(|at| at <= context.now),
-            recovering: missing + unavailable.iter().filter(|(number, pod)| is_recovering(**number, pod)).count(),
+            unavailable_count: missing + unavailable.len(),
+            is_stuck: stuck_at.is_some_and(|deadline| deadline <= context.now),
+            recovering: missing + unavailable.iter().filter(|(ordinal, pod)| is_recovering(**ordinal, pod)).count(),
         }
     }
 }
@@ -70,14 +72,14 @@ impl UpdateBudget {
     /// currently available.
     pub fn try_take(&mut self, pod: &Pod, is_serving: bool) -> bool {
         let others = match pod.is_ready() {
-            true => self.away.saturating_sub(usize::from(!is_serving)),
+            true => self.unavailable_count.saturating_sub(usize::from(!is_serving)),
             false if self.is_stuck || bug!("members_that_stumble_go") => 0,
             false => self.recovering,
         };
         let may_delete = others < self.allowed || !pod.was_ready || bug!("stateful_update_all_at_once");
 
         if may_delete {
-            self.away += usize::from(is_serving);
+            self.unavailable_count += usize::from(is_serving);
             self.recovering += 1;
         }
 

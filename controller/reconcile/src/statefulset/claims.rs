@@ -67,12 +67,12 @@ fn create(state: &StatefulSetState<'_>, template: &PersistentVolumeClaim, name: 
     Action::Create { resource: resource(), object, announce: None }
 }
 
-/// The desired owner of a PVC: the `leaving` pod with `whenScaled: Delete`, else the set with `whenDeleted: Delete`,
+/// The desired owner of a PVC: the `condemned` pod with `whenScaled: Delete`, else the set with `whenDeleted: Delete`,
 /// else none.
-fn owners(state: &StatefulSetState<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
+fn owners(state: &StatefulSetState<'_>, condemned: Option<&Pod>) -> Vec<Owner> {
     let policy = state.spec.persistent_volume_claim_retention_policy.as_ref();
-    let is_delete = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
-    match leaving {
+    let is_delete = |action: Option<&String>| action.is_some_and(|action| action == "Delete");
+    match condemned {
         Some(pod) if is_delete(policy.and_then(|policy| policy.when_scaled.as_ref())) => vec![Owner {
             api_version: "v1".into(),
             kind: "Pod".into(),
@@ -94,7 +94,7 @@ pub fn sync_owners(
     view: &View,
     state: &StatefulSetState<'_>,
     ordinal: i32,
-    leaving: Option<&Pod>,
+    condemned: Option<&Pod>,
     plan: &mut Plan,
 ) -> bool {
     let mut is_settled = true;
@@ -107,11 +107,11 @@ pub fn sync_owners(
             owner.kind == "Pod" && *owner.name == *pod || owner.kind == STATEFUL.kind && *owner.name == *set
         };
         let has_other_controller = claim.owners.iter().any(|owner| owner.controller && !is_ours(&owner));
-        let wanted = if has_other_controller { Vec::new() } else { owners(state, leaving) };
+        let desired = if has_other_controller { Vec::new() } else { owners(state, condemned) };
 
-        if !claim.owners.iter().filter(is_ours).eq(wanted.iter()) {
+        if !claim.owners.iter().filter(is_ours).eq(desired.iter()) {
             let others = claim.owners.iter().filter(|owner| !is_ours(owner)).cloned();
-            let owners: Vec<_> = others.chain(wanted).collect();
+            let owners: Vec<_> = others.chain(desired).collect();
             plan.push(Action::Change {
                 object: claim.clone(),
                 patch: json!({"metadata": {"ownerReferences": owners}}),

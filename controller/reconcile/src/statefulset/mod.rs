@@ -55,11 +55,11 @@ impl Controller for StatefulSets {
             }
             "persistentvolumeclaims" => Vec::new(),
             _ => STATEFUL.affected_keys(view, change, |labels| {
-                let fits = |set: &StatefulSet| {
+                let selects_pod = |set: &StatefulSet| {
                     set.spec.as_ref().is_some_and(|spec| matches(&owned::selector(&spec.selector), Some(labels)))
                         && ordinal(set.metadata.name.as_deref().unwrap_or_default(), &change.key.name).is_some()
                 };
-                sets().filter(|(_, set)| fits(set)).map(|(key, _)| key.clone()).collect()
+                sets().filter(|(_, set)| selects_pod(set)).map(|(key, _)| key.clone()).collect()
             }),
         }
     }

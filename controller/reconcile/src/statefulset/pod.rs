@@ -8,14 +8,14 @@ use skiff_json::{Value, json};
 impl StatefulSetState<'_> {
     /// Creates the pod for an ordinal from the revision that applies to it. `failures` is the number of its failed
     /// predecessors.
-    pub fn create(&self, number: i32, failures: i32, plan: &mut Plan) {
-        let revision = if number < self.first_updated() { &self.current } else { &self.updated };
-        let name = format!("{}-{number}", self.parent.name());
+    pub fn create(&self, ordinal: i32, failures: i32, plan: &mut Plan) {
+        let revision = if ordinal < self.first_updated() { &self.current } else { &self.updated };
+        let name = format!("{}-{ordinal}", self.parent.name());
         let mut pod = self.parent.pod(&revision.template());
         pod["metadata"]["name"] = json!(name);
         for (label, text) in [
             ("statefulset.kubernetes.io/pod-name", name.clone()),
-            ("apps.kubernetes.io/pod-index", number.to_string()),
+            ("apps.kubernetes.io/pod-index", ordinal.to_string()),
             (REVISION, revision.name.clone()),
         ] {
             pod["metadata"]["labels"][label] = json!(text);
@@ -27,7 +27,7 @@ impl StatefulSetState<'_> {
         if let Some(service) = self.spec.service_name.as_ref().filter(|name| !name.is_empty()) {
             spec["subdomain"] = json!(service);
         }
-        self.mount(spec, number);
+        self.mount(spec, ordinal);
 
         let message = format!("create Pod * in StatefulSet {} successful", self.parent.name());
         let announce = Some(self.parent.note("SuccessfulCreate", message));
@@ -35,8 +35,8 @@ impl StatefulSetState<'_> {
     }
 
     /// Adds the PVCs as volumes named after their templates, replacing volumes with the same name.
-    fn mount(&self, spec: &mut Value, number: i32) {
-        let claims = claims::names(self, number);
+    fn mount(&self, spec: &mut Value, ordinal: i32) {
+        let claims = claims::names(self, ordinal);
         if claims.is_empty() {
             return;
         }

@@ -24,17 +24,17 @@ impl StatefulSetState<'_> {
         if self.is_on_delete() { self.wanted.start } else { self.wanted.start.saturating_add(partition) }
     }
 
-    pub fn is_outdated(&self, number: i32, pod: &Pod) -> bool {
-        number >= self.first_updated() && pod.labels.get(REVISION) != Some(&self.updated.name)
+    pub fn is_outdated(&self, ordinal: i32, pod: &Pod) -> bool {
+        ordinal >= self.first_updated() && pod.labels.get(REVISION) != Some(&self.updated.name)
     }
 
     /// Whether the pod is available, and neither terminating nor suspected. Requeues if it only needs more time.
     pub fn serves(&self, context: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
         match pods::availability(context, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => !pod.is_deleting() && !pod.is_suspected,
-            Err(at) => {
-                if let Some(at) = at {
-                    plan.requeue_at(at);
+            Err(available_at) => {
+                if let Some(available_at) = available_at {
+                    plan.requeue_at(available_at);
                 }
                 false
             }
@@ -58,34 +58,34 @@ impl StatefulSetState<'_> {
         let mut is_complete = true;
         let mut created = 0;
         let burst = std::cell::LazyCell::new(|| create_burst(self.spec));
-        for number in self.wanted.clone() {
+        for ordinal in self.wanted.clone() {
             // Each pod may lack thousands of claims.
             if plan.actions.len() > 10 * BURST {
                 return false;
             }
-            let proceeds = match self.pods.get(&number) {
+            let may_proceed = match self.pods.get(&ordinal) {
                 None if created == *burst => return false,
                 None => {
-                    let has_claims = claims::ensure(context.view, self, number, plan);
+                    let has_claims = claims::ensure(context.view, self, ordinal, plan);
                     if has_claims {
-                        self.create(number, 0, plan);
+                        self.create(ordinal, 0, plan);
                         created += 1;
                     }
                     false
                 }
                 Some(pod) if pod.is_finished() && !pod.is_deleting() => {
-                    self.replace(context, number, pod, plan);
+                    self.replace(context, ordinal, pod, plan);
                     false
                 }
                 Some(pod) => {
-                    claims::ensure(context.view, self, number, plan);
-                    claims::sync_owners(context.view, self, number, None, plan);
-                    self.may_pass(context, number, pod, plan)
+                    claims::ensure(context.view, self, ordinal, plan);
+                    claims::sync_owners(context.view, self, ordinal, None, plan);
+                    self.may_pass(context, ordinal, pod, plan)
                 }
             };
 
-            is_complete &= proceeds;
-            if !proceeds && self.is_ordered() && !bug!("stateful_pods_not_in_order") {
+            is_complete &= may_proceed;
+            if !may_proceed && self.is_ordered() && !bug!("stateful_pods_not_in_order") {
                 return false;
             }
         }
@@ -93,45 +93,42 @@ impl StatefulSetState<'_> {
     }
 
     /// Whether this pod allows the next ordinal to proceed.
-    fn may_pass(&self, context: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) -> bool {
-        let serves = self.serves(context, pod, plan);
+    fn may_pass(&self, context: &Context<'_>, ordinal: i32, pod: &Pod, plan: &mut Plan) -> bool {
+        let is_serving = self.serves(context, pod, plan);
 
         // Do not wait for a broken, outdated pod to become ready.
-        let is_waited_for = !serves && self.is_ordered() && !self.is_on_delete();
-        if is_waited_for
-            && !pod.is_deleting()
-            && !pod.is_ready()
-            && self.is_outdated(number, pod)
-            && availability::is_broken(context, pod, plan)
-            && self.update_budget(context, plan).try_take(pod, serves)
-        {
+        let is_waited_for = !is_serving && self.is_ordered() && !self.is_on_delete();
+        let is_blocking = is_waited_for && !pod.is_deleting() && !pod.is_ready() && self.is_outdated(ordinal, pod);
+        let is_broken = is_blocking && availability::is_broken(context, pod, plan);
+        let may_delete = is_broken && self.update_budget(context, plan).try_take(pod, is_serving);
+        if may_delete {
             self.remove(pod, plan);
         }
 
-        serves
+        is_serving
     }
 
     /// Recreates a terminated pod under the same name.
-    fn replace(&self, context: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) {
-        if let Some(until) = backoff::waits_until(pod, context.now) {
-            return plan.requeue_at(until);
+    fn replace(&self, context: &Context<'_>, ordinal: i32, pod: &Pod, plan: &mut Plan) {
+        if let Some(retry_at) = backoff::waits_until(pod, context.now) {
+            return plan.requeue_at(retry_at);
         }
 
         plan.push(delete(pod));
         let set = self.parent.key();
         let name = &pod.identity.key;
-        let (word, reason) = match &*pod.phase {
+        let (outcome, reason) = match &*pod.phase {
             "Succeeded" => ("succeeded", "RecreatingTerminatedPod"),
             _ => ("failed", "RecreatingFailedPod"),
         };
-        let message = format!("StatefulSet {set} is recreating {word} Pod {}", name.name);
+        let message = format!("StatefulSet {set} is recreating {outcome} Pod {}", name.name);
         plan.push(self.parent.warning(reason, message));
 
         // The deletion is immediate. If a finalizer holds the pod, the creation conflicts and is retried once it is
         // gone.
-        let has_claims = claims::ensure(context.view, self, number, plan);
+        let has_claims = claims::ensure(context.view, self, ordinal, plan);
         if has_claims {
-            self.create(number, backoff::failures(pod, context.now), plan);
+            self.create(ordinal, backoff::failures(pod, context.now), plan);
         }
     }
 
@@ -144,11 +141,11 @@ impl StatefulSetState<'_> {
     /// Deletes surplus pods, highest ordinal first. Returns false while one is pending.
     fn scale_down(&self, context: &Context<'_>, plan: &mut Plan) -> bool {
         let mut is_done = true;
-        for (number, pod) in self.pods.iter().rev().filter(|(number, _)| !self.wanted.contains(number)) {
+        for (ordinal, pod) in self.pods.iter().rev().filter(|(ordinal, _)| !self.wanted.contains(ordinal)) {
             is_done = false;
             // A member that is unavailable may hold the only copy of some data, so it waits for the unavailable members
             // below it.
-            let mut lower = self.pods.range(..*number);
+            let mut lower = self.pods.range(..*ordinal);
             if self.is_ordered()
                 && pod.was_ready
                 && !pod.is_finished()
@@ -159,7 +156,7 @@ impl StatefulSetState<'_> {
             }
 
             // Its PVCs must reference it as their owner before it is deleted.
-            let may_delete = !pod.is_deleting() && claims::sync_owners(context.view, self, *number, Some(pod), plan);
+            let may_delete = !pod.is_deleting() && claims::sync_owners(context.view, self, *ordinal, Some(pod), plan);
             if may_delete {
                 self.remove(pod, plan);
             }
@@ -173,11 +170,13 @@ impl StatefulSetState<'_> {
     /// Deletes outdated pods, highest ordinal first, within `maxUnavailable`.
     fn update(&self, context: &Context<'_>, plan: &mut Plan) {
         let mut budget = self.update_budget(context, plan);
-        for (number, pod) in self.pods.range(self.wanted.clone()).rev() {
-            let serves = self.serves(context, pod, plan);
+        for (ordinal, pod) in self.pods.range(self.wanted.clone()).rev() {
+            let is_serving = self.serves(context, pod, plan);
             // A silent node could not replace the pod, so the update waits for the grace period.
             let is_in_doubt = pod.is_suspected && pod.is_ready();
-            if pods::is_active(pod) && !is_in_doubt && self.is_outdated(*number, pod) && budget.try_take(pod, serves) {
+            let needs_update = pods::is_active(pod) && !is_in_doubt && self.is_outdated(*ordinal, pod);
+            let may_delete = needs_update && budget.try_take(pod, is_serving);
+            if may_delete {
                 self.remove(pod, plan);
             }
         }

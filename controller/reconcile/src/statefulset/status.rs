@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 pub fn status(context: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
     let min_ready = state.spec.min_ready_seconds.unwrap_or(0);
-    let count = |counts: &dyn Fn(&Pod) -> bool| {
-        i32::try_from(pods.iter().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
+    let count = |predicate: &dyn Fn(&Pod) -> bool| {
+        i32::try_from(pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(i32::MAX)
     };
     let on_revision = |name: &str| {
         count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|revision| revision == name))
@@ -20,21 +20,21 @@ pub fn status(context: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<P
     let total = count(&|_| true);
     let ready = count(&|pod| pod.is_ready() && !pod.is_finished());
     let updated = on_revision(&state.updated.name);
-    let wanted = state.spec.replicas.unwrap_or(1);
+    let desired = state.spec.replicas.unwrap_or(1);
     let available = count(&|pod| !pod.is_finished() && pods::availability(context, pod, min_ready).is_ok());
-    for at in pods.iter().filter_map(|pod| pods::availability(context, pod, min_ready).err().flatten()) {
-        plan.requeue_at(at);
+    for available_at in pods.iter().filter_map(|pod| pods::availability(context, pod, min_ready).err().flatten()) {
+        plan.requeue_at(available_at);
     }
 
     // Once all pods are updated and ready, the update revision becomes the current one.
-    let is_rolled = updated == wanted && ready == wanted && total == wanted;
-    let current = if is_rolled { &state.updated } else { &state.current };
+    let is_rolled_out = updated == desired && ready == desired && total == desired;
+    let current = if is_rolled_out { &state.updated } else { &state.current };
     let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
 
     let old = state.set.status.clone().unwrap_or_default();
     let mut conditions = old.conditions.clone();
     if let Some(list) = &mut conditions {
-        list.retain(|condition| condition.type_ != FAILURE || total < wanted);
+        list.retain(|condition| condition.type_ != FAILURE || total < desired);
     }
 
     let new = StatefulSetStatus {

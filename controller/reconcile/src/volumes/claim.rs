@@ -49,7 +49,7 @@ impl ClaimState<'_> {
         self.claim.metadata.uid.as_deref()
     }
 
-    fn has(&self, annotation: &str) -> bool {
+    fn has_annotation(&self, annotation: &str) -> bool {
         self.claim.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(annotation))
     }
 
@@ -65,7 +65,7 @@ impl ClaimState<'_> {
     /// Handles a PVC that names a volume, set by this controller or by the user.
     fn sync_bound(&mut self, name: &str) {
         let Some(volume) = self.context.view.persistent_volumes.get(&Key::new("", name)) else {
-            if self.has(COMPLETED) {
+            if self.has_annotation(COMPLETED) {
                 self.mark_lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
             }
             return;
@@ -81,7 +81,7 @@ impl ClaimState<'_> {
             }
             None => self.bind_volume(volume),
             Some(reference) if !is_for(reference, self.key, self.uid()) => {
-                if self.has(COMPLETED) {
+                if self.has_annotation(COMPLETED) {
                     let message = "Two claims are bound to the same volume, this one is bound incorrectly";
                     self.mark_lost("ClaimMisbound", message);
                 } else {
@@ -90,8 +90,10 @@ impl ClaimState<'_> {
                 }
             }
             Some(reference) if reference.uid.as_deref().unwrap_or_default().is_empty() => self.bind_volume(volume),
-            Some(_) if !self.has(COMPLETED) => self.change(json!({"metadata": {"annotations": {COMPLETED: "yes"}}})),
-            Some(_) => match self.growth(volume) {
+            Some(_) if !self.has_annotation(COMPLETED) => {
+                self.change(json!({"metadata": {"annotations": {COMPLETED: "yes"}}}))
+            }
+            Some(_) => match self.expanded_capacity(volume) {
                 Some(capacity) => self.change_volume(volume, json!({"spec": {"capacity": capacity}})),
                 None => {
                     self.set_bound_status(volume);
@@ -158,7 +160,7 @@ impl ClaimState<'_> {
     }
 
     /// The requested capacity, if it exceeds that of a local volume, which is limited only by its disk.
-    fn growth(&self, volume: &PersistentVolume) -> Option<Value> {
+    fn expanded_capacity(&self, volume: &PersistentVolume) -> Option<Value> {
         let requests = self.claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref());
         (LocalVolume::of(volume).is_some() && storage(requests) > storage(capacity)).then(|| json!(requests))
@@ -169,9 +171,9 @@ impl ClaimState<'_> {
         // A CSI volume grows before its filesystem does, so the component that resizes the filesystem updates the
         // capacity.
         let is_csi = spec.csi.is_some() && LocalVolume::of(volume).is_none();
-        let shown = self.claim.status.as_ref().and_then(|status| status.capacity.clone()).filter(|_| is_csi);
+        let reported = self.claim.status.as_ref().and_then(|status| status.capacity.clone()).filter(|_| is_csi);
         let mut status =
-            json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": shown.or(spec.capacity)});
+            json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": reported.or(spec.capacity)});
 
         // Only at binding: later changes of the class are the resizer's to report.
         let is_bound = self.claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"));
@@ -192,34 +194,35 @@ impl ClaimState<'_> {
         let Some(class_name) = class_of(self.claim) else {
             return match view.default_class().and_then(|class| class.metadata.name.as_deref()) {
                 Some(name) => self.change(json!({"spec": {"storageClassName": name}})),
-                None => self.find(None, None),
+                None => self.bind_or_provision(None, None),
             };
         };
 
         let class = view.storage_classes.get(&Key::new("", class_name)).map(|class| &**class);
         if !class.is_some_and(waits_for_pod) {
-            return self.find(class, None);
+            return self.bind_or_provision(class, None);
         }
 
         let pods = view.pods_with_claim(self.key).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
-        let first = pods.min_by_key(|(key, pod)| (pod.node.is_none(), pod.created, *key));
-        let reserved = || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_taken(volume));
-        let is_foreign = first.map(|(_, pod)| has_foreign_scheduler(pod));
+        let first_pod = pods.min_by_key(|(key, pod)| (pod.node.is_none(), pod.created, *key));
+        let reserved =
+            || view.volumes_for(self.key, self.claim).into_iter().find(|volume| self.is_reserved_for_claim(volume));
+        let is_foreign = first_pod.map(|(_, pod)| has_foreign_scheduler(pod));
         // Skiff's scheduler follows the annotation only for a local volume, and overwrites it for the others.
         let is_local = class.is_some_and(|class| class.provisioner == DRIVER);
         let selected = selected_node(self.claim).filter(|_| is_local || is_foreign != Some(false));
 
-        match first.map(|(key, pod)| (key, pod.node.as_deref())) {
+        match first_pod.map(|(key, pod)| (key, pod.node.as_deref())) {
             Some((_, Some(node))) => {
                 // If the node is gone, so is its disk, and its pods will be deleted.
                 if let Some(node) = view.nodes.get(&Key::new("", node)) {
-                    self.find(class, Some(node));
+                    self.bind_or_provision(class, Some(node));
                 }
             }
             // The volume was provisioned for a pod that is gone. The next pod is scheduled to the volume's node.
-            _ if let Some(volume) = reserved() => self.name(volume),
+            _ if let Some(volume) = reserved() => self.set_volume_name(volume),
             _ if let Some(node) = selected.and_then(|name| view.nodes.get(&Key::new("", name))) => {
-                self.find(class, Some(node));
+                self.bind_or_provision(class, Some(node));
             }
             // The node is gone. kube-scheduler selects another one once the annotation is removed.
             _ if selected.is_some() && is_foreign == Some(true) => {
@@ -237,21 +240,21 @@ impl ClaimState<'_> {
     }
 
     /// Binds an existing volume or provisions one. If `node` is set, the volume must be accessible from it.
-    fn find(&mut self, class: Option<&StorageClass>, node: Option<&Node>) {
-        let found = self.context.view.volumes_for(self.key, self.claim);
-        let best = found.into_iter().find(|volume| node.is_none_or(|node| is_accessible(volume, node)));
+    fn bind_or_provision(&mut self, class: Option<&StorageClass>, node: Option<&Node>) {
+        let candidates = self.context.view.volumes_for(self.key, self.claim);
+        let best = candidates.into_iter().find(|volume| node.is_none_or(|node| is_accessible(volume, node)));
         let Some(volume) = best else { return self.provision(class, node) };
-        if self.is_taken(volume) { self.name(volume) } else { self.bind_volume(volume) }
+        if self.is_reserved_for_claim(volume) { self.set_volume_name(volume) } else { self.bind_volume(volume) }
     }
 
     /// Whether the volume's `claimRef` has this PVC's UID.
-    fn is_taken(&self, volume: &PersistentVolume) -> bool {
+    fn is_reserved_for_claim(&self, volume: &PersistentVolume) -> bool {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         reference.is_some_and(|reference| reference.uid.as_deref() == self.uid())
     }
 
     /// Sets the PVC's `volumeName` to a volume that references it.
-    fn name(&mut self, volume: &PersistentVolume) {
+    fn set_volume_name(&mut self, volume: &PersistentVolume) {
         let annotations = json!({COMPLETED: "yes", BOUND_BY_CONTROLLER: "yes"});
         self.change(json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.metadata.name}}));
     }
@@ -259,8 +262,8 @@ impl ClaimState<'_> {
     /// Provisions a volume, because no existing one matches.
     fn provision(&mut self, class: Option<&StorageClass>, node: Option<&Node>) {
         let Some(class) = class else {
-            let named = class_of(self.claim).filter(|name| !name.is_empty());
-            return match named {
+            let class_name = class_of(self.claim).filter(|name| !name.is_empty());
+            return match class_name {
                 Some(local_volumes::CLASS) if self.context.view.disabled.local_path => {
                     self.record_event(true, "ProvisioningFailed", DISABLED.into())
                 }
@@ -280,20 +283,21 @@ impl ClaimState<'_> {
             DRIVER if self.context.view.disabled.local_path => {
                 self.record_event(true, "ProvisioningFailed", DISABLED.into())
             }
-            DRIVER => match self.local(class, node) {
+            DRIVER => match self.create_local_volume(class, node) {
                 Ok(action) => self.plan.push(action),
                 Err(cause) => self.record_event(true, "ProvisioningFailed", cause.into()),
             },
             NO_PROVISIONER => {
-                let place = node_name.map(|node| format!(" on node {node}")).unwrap_or_default();
-                let message =
-                    format!("no persistent volume available for this claim{place}, and its class has no provisioner");
+                let location = node_name.map(|node| format!(" on node {node}")).unwrap_or_default();
+                let message = format!(
+                    "no persistent volume available for this claim{location}, and its class has no provisioner"
+                );
                 self.record_event(false, "FailedBinding", message);
             }
             provisioner => {
                 // The pod that selected the node may have been replaced on another node.
                 let is_placed = node.is_none() || selected_node(self.claim) == node_name;
-                let is_annotated = is_placed && PROVISIONER.iter().all(|name| self.has(name));
+                let is_annotated = is_placed && PROVISIONER.iter().all(|name| self.has_annotation(name));
                 if !is_annotated {
                     let mut annotations = json!({PROVISIONER[0]: provisioner, PROVISIONER[1]: provisioner});
                     if let Some(node) = node_name {
@@ -311,7 +315,7 @@ impl ClaimState<'_> {
     }
 
     /// Creates a local volume that is pre-bound to this PVC.
-    fn local(&self, class: &StorageClass, node: Option<&Node>) -> Result<Action, &'static str> {
+    fn create_local_volume(&self, class: &StorageClass, node: Option<&Node>) -> Result<Action, &'static str> {
         let node = node.ok_or(
             "volumes of this class are created on the pod's node: its volumeBindingMode must be WaitForFirstConsumer",
         )?;

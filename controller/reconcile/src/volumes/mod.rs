@@ -46,12 +46,12 @@ impl Controller for Volumes {
         match change.resource.plural.as_str() {
             "persistentvolumeclaims" => {
                 let claim = view.persistent_volume_claims.get(key);
-                let named = claim.and_then(|claim| volume_name(claim)).map(|name| Key::new("", name));
+                let bound_volume = claim.and_then(|claim| volume_name(claim)).map(|name| Key::new("", name));
                 // A deleted PVC no longer names its volume, so search the PVs.
                 let volumes = change.gone.then(|| view.persistent_volumes.iter()).into_iter().flatten();
                 let previous =
                     volumes.filter(|(_, volume)| claim_of(volume).as_ref() == Some(key)).map(|(key, _)| key.clone());
-                [key.clone()].into_iter().chain(named).chain(previous).collect()
+                [key.clone()].into_iter().chain(bound_volume).chain(previous).collect()
             }
             "persistentvolumes" => {
                 let claim = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume));

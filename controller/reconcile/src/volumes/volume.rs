@@ -14,7 +14,7 @@ pub fn plan(context: &Context<'_>, key: &Key) -> Option<Plan> {
     let volume = &**context.view.persistent_volumes.get(key)?;
     let identity = context.view.identity_at(&volumes(), key)?;
     let current = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-    let is_deleted = volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    let has_delete_policy = volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     let phase = match phase(context.view, key, volume) {
         // A failed reclaim stays Failed until an operator intervenes.
         Some("Released") if current == "Failed" => current,
@@ -27,7 +27,7 @@ pub fn plan(context: &Context<'_>, key: &Key) -> Option<Plan> {
         plan.push(Action::Update { resource: volumes(), object, subresource: Some("status") });
     } else if identity.deleting {
         plan.actions.extend(remove_finalizer(context.view, volume, identity));
-    } else if phase == "Released" && is_deleted {
+    } else if phase == "Released" && has_delete_policy {
         plan.actions.extend(reclaim(context, volume, identity));
     } else if phase == "Bound" && is_first_use(context.view, volume) {
         let patch = json!({"metadata": {"annotations": {USED: "true"}}});
@@ -60,15 +60,15 @@ fn phase(view: &View, key: &Key, volume: &PersistentVolume) -> Option<&'static s
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let Some((reference, claim_key)) = reference.zip(claim_of(volume)) else { return Some("Available") };
 
-    let is_taken = !reference.uid.as_deref().unwrap_or_default().is_empty();
+    let has_claim_uid = !reference.uid.as_deref().unwrap_or_default().is_empty();
     let claim = view.persistent_volume_claims.get(&claim_key);
     let claim = claim.filter(|claim| is_for(reference, &claim_key, claim.metadata.uid.as_deref()));
 
     match claim {
-        Some(_) if !is_taken => Some("Available"),
+        Some(_) if !has_claim_uid => Some("Available"),
         Some(claim) => (volume_name(claim) == Some(&*key.name)).then_some("Bound"),
         // The PV is reserved for a future PVC, or its PVC was deleted.
-        None => Some(if is_taken { "Released" } else { "Available" }),
+        None => Some(if has_claim_uid { "Released" } else { "Available" }),
     }
 }
 
@@ -103,11 +103,11 @@ fn reclaim(context: &Context<'_>, volume: &PersistentVolume, identity: &Arc<Iden
 
 /// Removes the finalizer if the data is to be retained, or if the node is gone.
 fn remove_finalizer(view: &View, volume: &PersistentVolume, identity: &Arc<Identity>) -> Vec<Action> {
-    let is_held = identity.finalizers.iter().any(|finalizer| finalizer == FINALIZER);
+    let has_finalizer = identity.finalizers.iter().any(|finalizer| finalizer == FINALIZER);
     let node = LocalVolume::of(volume).map(|local| Key::new("", local.node));
     let has_node = node.is_some_and(|node| view.nodes.get(&node).is_some());
     let is_bound = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
-    if !is_held || is_bound || has_node && should_reclaim(volume) {
+    if !has_finalizer || is_bound || has_node && should_reclaim(volume) {
         return Vec::new();
     }
     let others: Vec<_> = identity.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();

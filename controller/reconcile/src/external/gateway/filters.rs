@@ -28,16 +28,16 @@ struct Fraction {
 
 /// Returns None if a filter is an `ExtensionRef`. It might enforce access control, so nothing is served without it.
 pub fn parse(filters: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<Filters>> {
-    let mut found = Filters::default();
+    let mut parsed = Filters::default();
     for filter in filters {
         let is_duplicate = match str_at(filter, &["type"]) {
-            "RequestHeaderModifier" => found.request.replace(edits(&filter["requestHeaderModifier"])?).is_some(),
-            "ResponseHeaderModifier" => found.response.replace(edits(&filter["responseHeaderModifier"])?).is_some(),
-            "RequestRedirect" => found.redirect.replace(read(&filter["requestRedirect"])?).is_some(),
-            "URLRewrite" => found.rewrite.replace(read(&filter["urlRewrite"])?).is_some(),
-            "CORS" => found.cors.replace(cors(&filter["cors"])?).is_some(),
+            "RequestHeaderModifier" => parsed.request.replace(edits(&filter["requestHeaderModifier"])?).is_some(),
+            "ResponseHeaderModifier" => parsed.response.replace(edits(&filter["responseHeaderModifier"])?).is_some(),
+            "RequestRedirect" => parsed.redirect.replace(read(&filter["requestRedirect"])?).is_some(),
+            "URLRewrite" => parsed.rewrite.replace(read(&filter["urlRewrite"])?).is_some(),
+            "CORS" => parsed.cors.replace(cors(&filter["cors"])?).is_some(),
             "RequestMirror" => {
-                found.mirrors.extend(mirror(&filter["requestMirror"], backends)?);
+                parsed.mirrors.extend(mirror(&filter["requestMirror"], backends)?);
                 false
             }
             "ExtensionRef" => {
@@ -49,7 +49,7 @@ pub fn parse(filters: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<F
             }
             other => return unsupported(format!("filters of the type {other} are not supported")),
         };
-        if is_duplicate || found.redirect.is_some() && found.rewrite.is_some() {
+        if is_duplicate || parsed.redirect.is_some() && parsed.rewrite.is_some() {
             return fault(
                 "IncompatibleFilters",
                 "a filter is repeated, or a redirect is combined with a rewrite; remove one",
@@ -57,10 +57,10 @@ pub fn parse(filters: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<F
         }
     }
 
-    for NewPath::ReplaceFullPath { with } | NewPath::ReplacePrefixMatch { with } in new_paths(&found) {
+    for NewPath::ReplaceFullPath { with } | NewPath::ReplacePrefixMatch { with } in new_paths(&parsed) {
         is_path(with)?;
     }
-    Ok(Some(found))
+    Ok(Some(parsed))
 }
 
 pub fn new_paths(filters: &Filters) -> impl Iterator<Item = &NewPath> {
@@ -74,8 +74,8 @@ fn is_token(text: &str) -> bool {
 fn edits(spec: &Value) -> Verdict<HeaderEdits> {
     let edits: HeaderEdits = read(spec)?;
 
-    let written = edits.set.iter().chain(&edits.add).map(|pair| (&pair.name, pair.value.as_str()));
-    for (name, value) in written.chain(edits.remove.iter().map(|name| (name, ""))) {
+    let headers = edits.set.iter().chain(&edits.add).map(|pair| (&pair.name, pair.value.as_str()));
+    for (name, value) in headers.chain(edits.remove.iter().map(|name| (name, ""))) {
         if !is_token(name) || value.chars().any(|c| c.is_ascii_control() && c != '\t') {
             return unsupported(format!("the header {name:?} has characters that HTTP does not allow"));
         }
@@ -93,7 +93,7 @@ fn cors(spec: &Value) -> Verdict<Cors> {
         return unsupported(format!("{invalid:?} is not * or an origin such as https://*.example.com:8443"));
     }
     let mut names = cors.allow_methods.iter().chain(&cors.allow_headers).chain(&cors.expose_headers);
-    if let Some(invalid) = names.find(|word| !is_token(word)) {
+    if let Some(invalid) = names.find(|name| !is_token(name)) {
         return unsupported(format!("{invalid:?} is not a valid method or header name"));
     }
     Ok(cors)

@@ -24,9 +24,9 @@ pub fn all(view: &View) -> Vec<Gateway<'_>> {
         classes(view).map(|(class, accepted)| (class.identity.key.name.as_str(), accepted)).collect();
     let served = view.gateways.iter().filter_map(|(key, object)| {
         let spec = &object.json["spec"];
-        let from = Referrer { view, kind: "Gateway", key };
+        let referrer = Referrer { view, kind: "Gateway", key };
         let class = classes.get(str_at(spec, &["gatewayClassName"]))?;
-        Some((key, Gateway::new(object, object, class.clone().and_then(|()| GatewaySettings::of(&from, spec)))))
+        Some((key, Gateway::new(object, object, class.clone().and_then(|()| GatewaySettings::of(&referrer, spec)))))
     });
     let served: BTreeMap<_, _> = served.collect();
 
@@ -39,11 +39,11 @@ pub fn all(view: &View) -> Vec<Gateway<'_>> {
     gateways.extend(served.into_values());
     gateways.sort_by_cached_key(|gateway| (gateway.since(), gateway.is_set(), since(gateway.object)));
 
-    let withheld = gateway_conflicts(view);
+    let port_conflict = gateway_conflicts(view);
     for gateway in &mut gateways {
         let object = gateway.object;
         let specs = list_at(&object.json, &["spec", "listeners"]);
-        gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &withheld)).collect();
+        gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &port_conflict)).collect();
     }
 
     listeners::resolve_conflicts(&mut gateways);
@@ -56,18 +56,18 @@ fn from_listener_set<'v>(
     set: &'v Document,
     gateways: &BTreeMap<&Key, Gateway<'v>>,
 ) -> Option<Gateway<'v>> {
-    let from = Referrer { view, kind: "ListenerSet", key: &set.identity.key };
-    let (_, key) = parent(&set.json["spec"]["parentRef"], from.key).filter(|(kind, _)| *kind == "Gateway")?;
+    let referrer = Referrer { view, kind: "ListenerSet", key: &set.identity.key };
+    let (_, key) = parent(&set.json["spec"]["parentRef"], referrer.key).filter(|(kind, _)| *kind == "Gateway")?;
     let gateway = gateways.get(&key)?;
 
-    let settings = if !from.is_allowed_by(&gateway.object.json["spec"]["allowedListeners"]["namespaces"], "None", &key)
-    {
-        fault("NotAllowed", format!("the allowedListeners of the Gateway {key} do not include this namespace"))
-    } else if gateway.accepted.is_err() {
-        fault("ParentNotAccepted", format!("the Gateway {key} is not accepted; see its status"))
-    } else {
-        Ok(gateway.settings.clone())
-    };
+    let settings =
+        if !referrer.is_allowed_by(&gateway.object.json["spec"]["allowedListeners"]["namespaces"], "None", &key) {
+            fault("NotAllowed", format!("the allowedListeners of the Gateway {key} do not include this namespace"))
+        } else if gateway.accepted.is_err() {
+            fault("ParentNotAccepted", format!("the Gateway {key} is not accepted; see its status"))
+        } else {
+            Ok(gateway.settings.clone())
+        };
 
     Some(Gateway::new(set, gateway.object, settings))
 }

@@ -36,7 +36,7 @@ pub struct Listener<'v> {
     /// another listener.
     pub served: Verdict<routing::Listener>,
     /// The reason that all clients are rejected. The listener is still served, to hold its host.
-    closed: Option<Fault>,
+    client_rejection: Option<Fault>,
     pub resolved: Verdict,
     /// The route kinds that may attach, and the number of attached routes.
     pub kinds: Vec<&'static str>,
@@ -78,7 +78,7 @@ impl<'v> Gateway<'v> {
 
 impl Listener<'_> {
     pub fn accepted(&self) -> Verdict<&routing::Listener> {
-        self.closed.clone().map_or(self.served.as_ref().map_err(Fault::clone), Err)
+        self.client_rejection.clone().map_or(self.served.as_ref().map_err(Fault::clone), Err)
     }
 
     /// Whether a route may attach to this listener of `owner`.
@@ -109,10 +109,10 @@ pub fn evaluate<'v>(
     view: &View,
     gateway: &Gateway<'_>,
     spec: &'v Value,
-    withheld: &dyn Fn(Socket) -> Option<PortConflict>,
+    port_conflict: &dyn Fn(Socket) -> Option<PortConflict>,
 ) -> Listener<'v> {
     let (protocol, mut kinds) = protocol(spec);
-    let mut closed = None;
+    let mut client_rejection = None;
 
     let requested = list_at(spec, &["allowedRoutes", "kinds"]);
     let is_kind =
@@ -127,14 +127,14 @@ pub fn evaluate<'v>(
         gateway.accepted.clone().or_else(|error| unsupported(error.message))?;
         let port = read::<std::num::NonZeroU16>(&spec["port"])?.get();
         let host = str_at(spec, &["hostname"]);
-        if let Some(taken) = withheld(protocol.transport().socket(port)) {
-            return fault("PortUnavailable", format!("{taken}; choose another"));
+        if let Some(conflict) = port_conflict(protocol.transport().socket(port)) {
+            return fault("PortUnavailable", format!("{conflict}; choose another"));
         }
 
-        let from = Referrer { view, kind: gateway.kind(), key: &gateway.object.identity.key };
+        let referrer = Referrer { view, kind: gateway.kind(), key: &gateway.object.identity.key };
         let mut secrets = Vec::new();
         for reference in certificates(protocol, spec)? {
-            match from.secret(&reference, "InvalidCertificateRef") {
+            match referrer.secret(&reference, "InvalidCertificateRef") {
                 Ok(secret) => secrets.push(secret),
                 Err(error) => resolved = Err(error),
             }
@@ -143,7 +143,7 @@ pub fn evaluate<'v>(
         let clients = gateway.settings.clients(port).filter(|_| protocol == Protocol::Https);
         if let Some(clients) = clients {
             resolved = clients.resolved.clone().and(resolved.clone());
-            closed = clients.rejection();
+            client_rejection = clients.rejection();
         }
         let clients = clients.and_then(ClientValidation::required_cas);
 
@@ -154,7 +154,7 @@ pub fn evaluate<'v>(
         Ok(routing::Listener { port, host, protocol, since, secrets, clients, client_secret: None, addresses })
     });
 
-    Listener { spec, served, closed, resolved, kinds, attached: 0 }
+    Listener { spec, served, client_rejection, resolved, kinds, attached: 0 }
 }
 
 fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
@@ -188,52 +188,52 @@ struct PortOwners<'v> {
 /// first.
 pub fn resolve_conflicts(gateways: &mut [Gateway<'_>]) {
     let mut order = Vec::new();
-    for (at, gateway) in gateways.iter_mut().enumerate() {
+    for (gateway_index, gateway) in gateways.iter_mut().enumerate() {
         let object = gateway.object;
         let served = gateway.served().cloned().collect::<Vec<_>>();
-        for (index, listener) in gateway.listeners.iter_mut().enumerate() {
-            let Ok(new) = &listener.served else { continue };
-            let siblings = || served.iter().filter(|sibling| sibling.socket() == new.socket());
-            let is_mixed = siblings().any(|sibling| sibling.protocol.transport() != new.protocol.transport());
-            if is_mixed || siblings().filter(|sibling| sibling.host == new.host).count() > 1 {
-                listener.served = conflict(is_mixed, object, new.socket());
-                listener.closed = None;
+        for (listener_index, listener) in gateway.listeners.iter_mut().enumerate() {
+            let Ok(candidate) = &listener.served else { continue };
+            let siblings = || served.iter().filter(|sibling| sibling.socket() == candidate.socket());
+            let is_mixed = siblings().any(|sibling| sibling.protocol.transport() != candidate.protocol.transport());
+            if is_mixed || siblings().filter(|sibling| sibling.host == candidate.host).count() > 1 {
+                listener.served = conflict(is_mixed, object, candidate.socket());
+                listener.client_rejection = None;
             } else {
-                order.push((new.since, at, index));
+                order.push((candidate.since, gateway_index, listener_index));
             }
         }
     }
 
     order.sort_unstable();
-    let mut taken = BTreeMap::new();
-    for (_, at, index) in order {
-        let Gateway { object, gateway, listeners, .. } = &mut gateways[at];
-        let listener = &mut listeners[index];
-        if let Ok(new) = &listener.served
-            && let Err(error) = grant(&mut taken, object, gateway, new)
+    let mut port_owners = BTreeMap::new();
+    for (_, gateway_index, listener_index) in order {
+        let Gateway { object, gateway, listeners, .. } = &mut gateways[gateway_index];
+        let listener = &mut listeners[listener_index];
+        if let Ok(candidate) = &listener.served
+            && let Err(error) = grant(&mut port_owners, object, gateway, candidate)
         {
             listener.served = Err(error);
-            listener.closed = None;
+            listener.client_rejection = None;
         }
     }
 }
 
 fn grant<'v>(
-    taken: &mut BTreeMap<Socket, PortOwners<'v>>,
+    port_owners: &mut BTreeMap<Socket, PortOwners<'v>>,
     object: &'v Document,
     parent: &Document,
-    new: &routing::Listener,
+    listener: &routing::Listener,
 ) -> Verdict {
-    let socket = new.socket();
-    let transport = new.protocol.transport();
-    if taken.len() >= PORTS_MAX && !taken.contains_key(&socket) {
+    let socket = listener.socket();
+    let transport = listener.protocol.transport();
+    if port_owners.len() >= PORTS_MAX && !port_owners.contains_key(&socket) {
         return fault(
             "PortUnavailable",
             format!("Gateways already use the maximum of {PORTS_MAX} ports; share one of them"),
         );
     }
 
-    let port = taken.entry(socket).or_insert(PortOwners { transport, first: object, hosts: BTreeMap::new() });
+    let port = port_owners.entry(socket).or_insert(PortOwners { transport, first: object, hosts: BTreeMap::new() });
     if port.transport != transport {
         return conflict(true, port.first, socket);
     }
@@ -241,13 +241,13 @@ fn grant<'v>(
     let is_foreign = |owner: &&&Document| {
         owner.identity.key.namespace != object.identity.key.namespace && !std::ptr::eq(**owner, parent)
     };
-    let wider =
-        wildcards_over(&new.host).chain([String::new()]).filter_map(|host| port.hosts.get(&host)).find(is_foreign);
-    if let Some(owner) = port.hosts.get(&new.host).or(wider) {
+    let wildcard_owner =
+        wildcards_over(&listener.host).chain([String::new()]).filter_map(|host| port.hosts.get(&host)).find(is_foreign);
+    if let Some(owner) = port.hosts.get(&listener.host).or(wildcard_owner) {
         return conflict(false, owner, socket);
     }
 
-    port.hosts.insert(new.host.clone(), object);
+    port.hosts.insert(listener.host.clone(), object);
     Ok(())
 }
 

@@ -25,10 +25,10 @@ pub fn parse(spec: &MatchSpec) -> Verdict<Match> {
     if let Some(kind) = kinds.find(|kind| !matches!(*kind, "Exact" | "PathPrefix" | PATTERN)) {
         return unsupported(format!("matches of the type {kind} are not supported"));
     }
-    let mut when = Match { method: spec.method.as_str().map(Into::into), ..path(spec)? };
-    when.headers = values(&spec.headers, str::to_ascii_lowercase, Subject::Header, &mut when.patterns)?;
-    when.query = values(&spec.query_params, str::to_owned, Subject::Query, &mut when.patterns)?;
-    Ok(when)
+    let mut route_match = Match { method: spec.method.as_str().map(Into::into), ..path(spec)? };
+    route_match.headers = values(&spec.headers, str::to_ascii_lowercase, Subject::Header, &mut route_match.patterns)?;
+    route_match.query = values(&spec.query_params, str::to_owned, Subject::Query, &mut route_match.patterns)?;
+    Ok(route_match)
 }
 
 fn pattern(text: &str) -> Verdict<Pattern> {
@@ -44,18 +44,18 @@ fn path(spec: &MatchSpec) -> Verdict<Match> {
         return Ok(Match { patterns: vec![(Subject::Path, pattern(path)?)], ..Match::default() });
     }
     if spec.method["type"] == PATTERN {
-        let named = [(Subject::Service, service), (Subject::Method, method)].into_iter();
-        let patterns = named.filter_map(|(subject, text)| Some(pattern(text?).map(|pattern| (subject, pattern))));
+        let subjects = [(Subject::Service, service), (Subject::Method, method)].into_iter();
+        let patterns = subjects.filter_map(|(subject, text)| Some(pattern(text?).map(|pattern| (subject, pattern))));
         return Ok(Match { patterns: patterns.collect::<Verdict<_>>()?, ..Match::default() });
     }
 
-    let (path, is_exact, last) = match (service, method) {
+    let (path, is_exact, last_segment) = match (service, method) {
         (Some(service), Some(method)) => (format!("/{service}/{method}"), true, None),
         (Some(service), None) => (format!("/{service}"), false, None),
-        (None, last) => (path.into(), spec.path["type"] == "Exact", last),
+        (None, last_segment) => (path.into(), spec.path["type"] == "Exact", last_segment),
     };
     is_path(&path)?;
-    Ok(Match { path, is_exact, last: last.map(Into::into), ..Match::default() })
+    Ok(Match { path, is_exact, last: last_segment.map(Into::into), ..Match::default() })
 }
 
 /// Returns the exact matches and appends regular expressions to `patterns`. Only the first entry per name counts.
@@ -71,10 +71,15 @@ fn values(
     for entry in entries {
         let name = normalize(str_at(entry, &["name"]));
         let value = str_at(entry, &["value"]);
-        match seen.insert(name.clone()) {
-            true if entry["type"] == PATTERN => patterns.push((subject(name), pattern(value)?)),
-            true => exact.push(Pair { name, value: value.into() }),
-            false => {}
+        let is_first = seen.insert(name.clone());
+        if !is_first {
+            continue;
+        }
+
+        if entry["type"] == PATTERN {
+            patterns.push((subject(name), pattern(value)?));
+        } else {
+            exact.push(Pair { name, value: value.into() });
         }
     }
 

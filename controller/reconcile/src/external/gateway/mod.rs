@@ -48,13 +48,13 @@ pub fn parts(view: &View) -> BTreeMap<Key, Part> {
     let listeners =
         gateways.iter().map(|gateway| (gateway.object, Part::Listeners(gateway.served().cloned().collect())));
     let routes = routes.into_iter().filter_map(|route| Some((route.object, Part::Route(route.served?))));
-    let named = listeners.chain(routes).map(|(object, part)| {
+    let keyed_parts = listeners.chain(routes).map(|(object, part)| {
         let key = &object.identity.key;
         let plural = &object.identity.resource.plural;
         // A space sorts before every character allowed in a name, so parts are ordered by object name.
         (Key::new(&key.namespace, format!("{} {plural}", key.name)), part)
     });
-    let mut parts: BTreeMap<_, _> = named.collect();
+    let mut parts: BTreeMap<_, _> = keyed_parts.collect();
 
     let authorities: BTreeSet<_> = parts.values().flat_map(ca_names).cloned().collect();
     parts.extend(authorities.into_iter().filter_map(|name| {
@@ -79,9 +79,9 @@ fn ca_names(part: &Part) -> Vec<&String> {
 
 /// Whether this name is referenced at any depth. Kind and namespace are ignored, because an extra reconcile is cheaper
 /// than a missed one.
-fn mentions(part: &Value, name: &str) -> bool {
-    match part {
-        Value::Object(fields) => part["name"] == name || fields.values().any(|child| mentions(child, name)),
+fn mentions(value: &Value, name: &str) -> bool {
+    match value {
+        Value::Object(fields) => value["name"] == name || fields.values().any(|child| mentions(child, name)),
         Value::Array(children) => children.iter().any(|child| mentions(child, name)),
         _ => false,
     }
@@ -94,8 +94,8 @@ pub fn is_affected_by(view: &View, change: &Change) -> bool {
         _ if view.gateways.is_empty() => false,
         ("", "services" | "namespaces") => true,
         ("", "secrets" | "configmaps") => {
-            let naming = view.gateways.values().chain(view.listener_sets.values());
-            naming
+            let referrers = view.gateways.values().chain(view.listener_sets.values());
+            referrers
                 .chain(view.backend_tls_policies.values())
                 .any(|object| mentions(&object.json["spec"], &change.key.name))
         }

@@ -55,8 +55,9 @@ pub fn targets(policy: &Document) -> impl Iterator<Item = (Key, Option<&str>)> {
 /// The oldest policy with exactly this target.
 fn oldest<'v>(view: &'v View, service: &'v Key, section: Option<&str>) -> Option<&'v Document> {
     let policies = view.backend_tls_policies.namespace(&service.namespace).map(|(_, policy)| &**policy);
-    let rivals = policies.filter(|policy| targets(policy).any(|(key, named)| key == *service && named == section));
-    rivals.min_by_key(|policy| (since(policy), &policy.identity.key.name))
+    let candidates = policies
+        .filter(|policy| targets(policy).any(|(key, target_section)| key == *service && target_section == section));
+    candidates.min_by_key(|policy| (since(policy), &policy.identity.key.name))
 }
 
 pub fn for_port<'v>(view: &'v View, service: &'v Key, port: Option<&str>) -> Option<&'v Document> {
@@ -68,11 +69,14 @@ pub fn check_effective(view: &View, policy: &Document, service: &Key, section: O
     let spec = view.services.get(service).and_then(|service| service.spec.as_ref());
     let mut ports = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten());
     if !ports.any(|port| section.is_none() || port.name.as_deref() == section) {
-        let named = section.map(|name| format!(" with a port named {name}")).unwrap_or_default();
-        return fault("TargetNotFound", format!("Service {service}{named} not found"));
+        let port_suffix = section.map(|name| format!(" with a port named {name}")).unwrap_or_default();
+        return fault("TargetNotFound", format!("Service {service}{port_suffix} not found"));
     }
-    match oldest(view, service, section).map(|first| &first.identity.key).filter(|key| **key != policy.identity.key) {
-        Some(first) => fault("Conflicted", format!("the older policy {first} has the same target")),
+    match oldest(view, service, section)
+        .map(|oldest_policy| &oldest_policy.identity.key)
+        .filter(|key| **key != policy.identity.key)
+    {
+        Some(oldest_policy) => fault("Conflicted", format!("the older policy {oldest_policy} has the same target")),
         None => Ok(()),
     }
 }
@@ -91,13 +95,13 @@ pub fn backend_tls(view: &View, policy: &Document, resolved: &mut Verdict) -> Ve
     let authorities = match (well_known.as_str(), ca_certificate_refs.is_empty()) {
         ("System", true) => Authorities::System,
         ("", false) => {
-            let from = Referrer { view, kind: "BackendTLSPolicy", key: &policy.identity.key };
-            let found;
-            (found, *resolved) = from.authorities(&ca_certificate_refs, "InvalidKind");
-            if found.is_empty() {
+            let referrer = Referrer { view, kind: "BackendTLSPolicy", key: &policy.identity.key };
+            let ca_names;
+            (ca_names, *resolved) = referrer.authorities(&ca_certificate_refs, "InvalidKind");
+            if ca_names.is_empty() {
                 return fault("NoValidCACertificate", "none of its caCertificateRefs can be resolved");
             }
-            Authorities::Named(found)
+            Authorities::Named(ca_names)
         }
         _ => return fault("Invalid", "set either caCertificateRefs or wellKnownCACertificates: System"),
     };

@@ -29,10 +29,10 @@ impl Referrer<'_> {
         let is_from =
             |from: &Value| from["group"] == GROUP && from["kind"] == self.kind && from["namespace"] == own_namespace;
         let is_to = |to: &Value| is_of_kind(to) && (to["name"].is_null() || to["name"] == key.name);
-        let grants =
+        let permits =
             |spec: &Value| list_at(spec, &["from"]).iter().any(is_from) && list_at(spec, &["to"]).iter().any(is_to);
         if key.namespace != own_namespace
-            && !self.view.reference_grants.namespace(&key.namespace).any(|(_, grant)| grants(&grant.json["spec"]))
+            && !self.view.reference_grants.namespace(&key.namespace).any(|(_, grant)| permits(&grant.json["spec"]))
         {
             return fault(
                 "RefNotPermitted",
@@ -71,8 +71,8 @@ impl Referrer<'_> {
         });
 
         let mut names = Vec::new();
-        for found in outcomes {
-            match found {
+        for outcome in outcomes {
+            match outcome {
                 Ok(name) => names.push(name),
                 Err(error) => resolved = Err(error),
             }

@@ -45,11 +45,11 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
     let documents = tables
         .into_iter()
         .flat_map(|(kind, table)| table.iter().map(move |(key, object)| (Referrer { view, kind, key }, object)));
-    documents.map(|(from, object)| route(&from, object, gateways, &indexes)).collect()
+    documents.map(|(referrer, object)| route(&referrer, object, gateways, &indexes)).collect()
 }
 
 fn route<'v>(
-    from: &Referrer<'_>,
+    referrer: &Referrer<'_>,
     object: &'v Document,
     gateways: &mut [Gateway<'v>],
     indexes: &BTreeMap<(&'v str, Key), usize>,
@@ -66,11 +66,16 @@ fn route<'v>(
     };
 
     for parent in list_at(spec, &["parentRefs"]) {
-        let Some(&at) = references::parent(parent, from.key).and_then(|named| indexes.get(&named)) else { continue };
-        let found = attach(from, spec, parent, &gateways[at]);
-        let accepted = match found {
-            Ok(found) => {
-                attached.extend(found.into_iter().map(|(listener, to)| ((at, listener), to)));
+        let Some(&gateway_index) =
+            references::parent(parent, referrer.key).and_then(|parent_key| indexes.get(&parent_key))
+        else {
+            continue;
+        };
+        let accepted = match attach(referrer, spec, parent, &gateways[gateway_index]) {
+            Ok(attachments) => {
+                attached.extend(
+                    attachments.into_iter().map(|(listener, attachment)| ((gateway_index, listener), attachment)),
+                );
                 Ok(())
             }
             Err(error) => Err(error),
@@ -81,12 +86,12 @@ fn route<'v>(
         return route;
     }
 
-    let hosts: usize = attached.values().map(|to| to.hosts.len()).sum();
-    let terminates_tls = |(gateway, at): &(usize, usize)| {
-        gateways[*gateway].listeners[*at].served.as_ref().is_ok_and(|listener| listener.protocol.terminates_tls())
+    let hosts: usize = attached.values().map(|attachment| attachment.hosts.len()).sum();
+    let terminates_tls = |(gateway, listener): &(usize, usize)| {
+        gateways[*gateway].listeners[*listener].served.as_ref().is_ok_and(|listener| listener.protocol.terminates_tls())
     };
-    let has_policies = from.is_http() || attached.keys().any(terminates_tls);
-    let mut backends = Backends { from, has_policies, resolved: Ok(()), services: BTreeSet::new() };
+    let has_policies = referrer.is_http() || attached.keys().any(terminates_tls);
+    let mut backends = Backends { from: referrer, has_policies, resolved: Ok(()), services: BTreeSet::new() };
 
     let rules = rules::parse(spec, &mut backends).and_then(|rules| {
         match hosts * rules.iter().map(|rule| rule.matches.len()).sum::<usize>() {
@@ -105,7 +110,7 @@ fn route<'v>(
                 count_attached(&mut gateways[*gateway], *listener, has_tls);
                 route.gateways.insert(&gateways[*gateway].gateway.identity.key);
             }
-            let attachments = attached.into_values().map(|at| with_claim_times(at, object)).collect();
+            let attachments = attached.into_values().map(|attachment| with_claim_times(attachment, object)).collect();
             route.served = Some(routing::Route { since: since(object), attachments, rules });
         }
         Err(error) => {
@@ -121,13 +126,13 @@ fn with_claim_times(mut attachment: Attachment, route: &Document) -> Attachment 
     let times = claim_times(route);
     let created = since(route);
     let hosts = attachment.hosts.iter().map(|host| (host.clone(), times.since(host)));
-    attachment.claimed_at = hosts.filter(|(_, at)| *at > created).collect();
+    attachment.claimed_at = hosts.filter(|(_, claimed_at)| *claimed_at > created).collect();
     attachment
 }
 
 /// Counts one more route on a listener. Nodes get the backend client key only once a route uses backend TLS.
-fn count_attached(gateway: &mut Gateway<'_>, at: usize, has_tls: bool) {
-    let listener = &mut gateway.listeners[at];
+fn count_attached(gateway: &mut Gateway<'_>, index: usize, has_tls: bool) {
+    let listener = &mut gateway.listeners[index];
     listener.attached += 1;
     if let (true, Ok(served), Some(Ok(secret))) = (has_tls, &mut listener.served, &gateway.settings.client_secret) {
         served.client_secret = Some(secret.clone());
@@ -136,24 +141,24 @@ fn count_attached(gateway: &mut Gateway<'_>, at: usize, has_tls: bool) {
 
 /// Returns the attachments by listener index.
 fn attach(
-    from: &Referrer<'_>,
+    referrer: &Referrer<'_>,
     spec: &Value,
     parent: &Value,
     gateway: &Gateway<'_>,
 ) -> Verdict<Vec<(usize, Attachment)>> {
     let kind = gateway.kind();
     let key = &gateway.object.identity.key;
-    let fits = |requested: &Value, actual: &Value| requested.is_null() || requested == actual;
+    let is_match = |requested: &Value, actual: &Value| requested.is_null() || requested == actual;
 
     let served = gateway
         .listeners
         .iter()
         .enumerate()
-        .filter_map(|(at, listener)| Some((at, listener, listener.served.as_ref().ok()?)));
-    let named = served.filter(|(_, listener, _)| {
-        fits(&parent["sectionName"], &listener.spec["name"]) && fits(&parent["port"], &listener.spec["port"])
+        .filter_map(|(index, listener)| Some((index, listener, listener.served.as_ref().ok()?)));
+    let matching = served.filter(|(_, listener, _)| {
+        is_match(&parent["sectionName"], &listener.spec["name"]) && is_match(&parent["port"], &listener.spec["port"])
     });
-    let mut candidates: Vec<_> = named.collect();
+    let mut candidates: Vec<_> = matching.collect();
     if candidates.is_empty() {
         return fault(
             "NoMatchingParent",
@@ -161,38 +166,38 @@ fn attach(
         );
     }
 
-    candidates.retain(|(_, listener, _)| listener.allows(gateway.object, from));
+    candidates.retain(|(_, listener, _)| listener.allows(gateway.object, referrer));
     if candidates.is_empty() {
         return fault(
             "NotAllowedByListeners",
-            format!("the allowedRoutes of the {kind} {key} do not allow {}s from this namespace", from.kind),
+            format!("the allowedRoutes of the {kind} {key} do not allow {}s from this namespace", referrer.kind),
         );
     }
 
-    let found = candidates.into_iter().map(|(at, _, listener)| {
+    let attachments = candidates.into_iter().map(|(index, _, listener)| {
         let has_hosts = !matches!(listener.protocol, Protocol::Tcp | Protocol::Udp);
-        let named = if has_hosts { list_at(spec, &["hostnames"]) } else { &[] };
+        let hostnames = if has_hosts { list_at(spec, &["hostnames"]) } else { &[] };
         let attachment = Attachment {
             port: listener.port,
             is_udp: listener.socket().is_udp,
             listener_host: listener.host.clone(),
-            hosts: intersect_hosts(&listener.host, named),
+            hosts: intersect_hosts(&listener.host, hostnames),
             claimed_at: BTreeMap::new(),
         };
-        (at, attachment)
+        (index, attachment)
     });
-    let found: Vec<_> = found.filter(|(_, to)| !to.hosts.is_empty()).collect();
-    if found.is_empty() {
+    let attachments: Vec<_> = attachments.filter(|(_, attachment)| !attachment.hosts.is_empty()).collect();
+    if attachments.is_empty() {
         return fault(
             "NoMatchingListenerHostname",
             format!("no listener of the {kind} {key} matches any of these hostnames"),
         );
     }
-    Ok(found)
+    Ok(attachments)
 }
 
-fn intersect_hosts(listener: &str, named: &[Value]) -> Vec<String> {
-    let named = named.iter().filter_map(Value::as_str).chain(named.is_empty().then_some(""));
+fn intersect_hosts(listener: &str, hostnames: &[Value]) -> Vec<String> {
+    let hostnames = hostnames.iter().filter_map(Value::as_str).chain(hostnames.is_empty().then_some(""));
     let narrower = |host| if covers(listener, host) { Some(host) } else { covers(host, listener).then_some(listener) };
-    named.filter_map(narrower).collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
+    hostnames.filter_map(narrower).collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
 }

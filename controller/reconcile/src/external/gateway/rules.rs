@@ -58,7 +58,7 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
     }
 
     let mut spec: RuleSpec = read(spec)?;
-    let from = backends.from;
+    let referrer = backends.from;
     if spec.matches.is_empty() {
         spec.matches.push(MatchSpec::default());
     }
@@ -74,8 +74,8 @@ fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verd
     let matches: Vec<_> = matches.collect::<Verdict<_>>()?;
 
     let mut action = Action {
-        source: format!("{} {}", from.kind, from.key),
-        terms: terms(from, &spec.timeouts)?,
+        source: format!("{} {}", referrer.kind, referrer.key),
+        terms: proxy_options(referrer, &spec.timeouts)?,
         ..Action::default()
     };
     let Some(rule_filters) = filters::parse(&spec.filters, backends)? else { return Ok(Rule { matches, action }) };
@@ -104,25 +104,28 @@ fn replaces_prefix(action: &Action) -> bool {
     filter_sets.flat_map(filters::new_paths).any(|new| matches!(new, NewPath::ReplacePrefixMatch { .. }))
 }
 
-fn has_prefix(when: &Match) -> bool {
-    !when.is_exact && when.patterns.iter().all(|(subject, _)| *subject != Subject::Path)
+fn has_prefix(route_match: &Match) -> bool {
+    !route_match.is_exact && route_match.patterns.iter().all(|(subject, _)| *subject != Subject::Path)
 }
 
 /// Routes cannot configure retries, so both timeouts cover the same span and the shorter applies. Zero disables a
 /// timeout.
-fn terms(from: &Referrer<'_>, timeouts: &Timeouts) -> Verdict<ProxyOptions> {
+fn proxy_options(referrer: &Referrer<'_>, timeouts: &Timeouts) -> Verdict<ProxyOptions> {
     let durations = timeouts.request.iter().chain(&timeouts.backend_request).map(|text| {
-        let time = text.parse::<SignedDuration>().and_then(Duration::try_from);
-        time.or_else(|_| unsupported(format!("{text:?} is not a duration such as 1m30s")))
+        let duration = text.parse::<SignedDuration>().and_then(Duration::try_from);
+        duration.or_else(|_| unsupported(format!("{text:?} is not a duration such as 1m30s")))
     });
     let durations: Vec<_> = durations.collect::<Verdict<_>>()?;
 
     // A gRPC stream may be idle for a long time, and calls have their own deadlines.
-    if durations.is_empty() && from.kind != "GRPCRoute" {
+    if durations.is_empty() && referrer.kind != "GRPCRoute" {
         return Ok(ProxyOptions::default());
     }
 
-    let whole_timeout =
-        durations.into_iter().filter(|time| !time.is_zero()).min().map(|time| time.min(ProxyOptions::TIMEOUT_MAX));
+    let whole_timeout = durations
+        .into_iter()
+        .filter(|duration| !duration.is_zero())
+        .min()
+        .map(|duration| duration.min(ProxyOptions::TIMEOUT_MAX));
     Ok(ProxyOptions { answer_timeout: ProxyOptions::TIMEOUT_MAX, whole_timeout, ..ProxyOptions::default() })
 }

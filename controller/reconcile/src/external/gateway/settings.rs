@@ -76,7 +76,7 @@ enum Mode {
 }
 
 impl GatewaySettings {
-    pub fn of(from: &Referrer<'_>, spec: &Value) -> Verdict<GatewaySettings> {
+    pub fn of(referrer: &Referrer<'_>, spec: &Value) -> Verdict<GatewaySettings> {
         for (field, value) in spec.as_object().into_iter().flatten() {
             match field.as_str() {
                 "gatewayClassName" | "listeners" | "addresses" | "allowedListeners" | "tls" => {}
@@ -90,7 +90,7 @@ impl GatewaySettings {
         let TlsSpec { backend, frontend } = tls.unwrap_or_default();
         let clients = |spec: &ClientsSpec| {
             let ValidationSpec { ca_certificate_refs, mode } = spec.validation.as_ref()?;
-            let (authorities, resolved) = from.authorities(ca_certificate_refs, "InvalidCACertificateKind");
+            let (authorities, resolved) = referrer.authorities(ca_certificate_refs, "InvalidCACertificateKind");
             Some(ClientValidation {
                 authorities,
                 resolved,
@@ -99,7 +99,7 @@ impl GatewaySettings {
         };
 
         let client_secret =
-            backend.client_certificate_ref.map(|reference| from.secret(&reference, "InvalidClientCertificateRef"));
+            backend.client_certificate_ref.map(|reference| referrer.secret(&reference, "InvalidClientCertificateRef"));
         Ok(GatewaySettings {
             addresses: addresses(list_at(spec, &["addresses"]))?,
             client_secret,
@@ -129,8 +129,8 @@ impl ClientValidation {
     }
 }
 
-pub fn without_parameters(part: &Value) -> Verdict {
-    part.get("parametersRef")
+pub fn without_parameters(spec: &Value) -> Verdict {
+    spec.get("parametersRef")
         .map_or(Ok(()), |_| fault("InvalidParameters", "parameters are not supported; remove parametersRef"))
 }
 
@@ -143,6 +143,6 @@ fn addresses(entries: &[Value]) -> Verdict<Vec<IpAddr>> {
             format!("addresses of the type {kind} are not supported; use a node's IPAddress"),
         );
     }
-    let named = entries.iter().map(|address| str_at(address, &["value"])).filter(|text| !text.is_empty());
-    named.map(|text| text.parse().or_else(|_| fault("Invalid", format!("{text:?} is not an IP address")))).collect()
+    let values = entries.iter().map(|address| str_at(address, &["value"])).filter(|text| !text.is_empty());
+    values.map(|text| text.parse().or_else(|_| fault("Invalid", format!("{text:?} is not an IP address")))).collect()
 }

@@ -32,9 +32,9 @@ pub fn read<T: DeserializeOwned>(value: &Value) -> Verdict<T> {
     T::deserialize(value).or_else(|error| unsupported(format!("not supported: {error}")))
 }
 
-/// Whether `text` has only ASCII letters, digits and these marks.
-pub fn has_only(text: &str, marks: &str) -> bool {
-    text.chars().all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
+/// Whether `text` has only ASCII letters, digits and these symbols.
+pub fn has_only(text: &str, symbols: &str) -> bool {
+    text.chars().all(|character| character.is_ascii_alphanumeric() || symbols.contains(character))
 }
 
 pub fn is_path(path: &str) -> Verdict {
@@ -46,7 +46,7 @@ pub fn is_path(path: &str) -> Verdict {
 }
 
 pub fn since(object: &Document) -> i64 {
-    skiff_types::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
+    skiff_types::meta::creation_timestamp(&object.json).map_or(0, |time| time.as_second())
 }
 
 pub fn claim_times(object: &Document) -> ClaimTimes<'_> {
