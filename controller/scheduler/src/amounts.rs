@@ -34,17 +34,17 @@ impl Amounts {
     }
 
     fn slot(&mut self, name: &str) -> &mut i64 {
-        if let Some(i) = FIRST.iter().position(|known| *known == name) {
-            return &mut self.first[i];
+        if let Some(index) = FIRST.iter().position(|resource| *resource == name) {
+            return &mut self.first[index];
         }
-        let at = match self.extended.binary_search_by(|(known, _)| (**known).cmp(name)) {
-            Ok(at) => at,
-            Err(at) => {
-                self.extended.insert(at, (name.into(), 0));
-                at
+        let index = match self.extended.binary_search_by(|(resource, _)| (**resource).cmp(name)) {
+            Ok(index) => index,
+            Err(index) => {
+                self.extended.insert(index, (name.into(), 0));
+                index
             }
         };
-        &mut self.extended[at].1
+        &mut self.extended[index].1
     }
 
     pub fn set(&mut self, name: &str, amount: i64) {
@@ -53,15 +53,15 @@ impl Amounts {
     }
 
     pub fn get(&self, name: &str) -> i64 {
-        match FIRST.iter().position(|known| *known == name) {
-            Some(i) => self.first[i],
-            None => self.extended.iter().find(|(known, _)| **known == *name).map_or(0, |(_, amount)| *amount),
+        match FIRST.iter().position(|resource| *resource == name) {
+            Some(index) => self.first[index],
+            None => self.extended.iter().find(|(resource, _)| **resource == *name).map_or(0, |(_, amount)| *amount),
         }
     }
 
     fn merge(&mut self, other: &Amounts, combine: impl Fn(i64, i64) -> i64) {
-        for (i, amount) in other.first.iter().enumerate() {
-            self.first[i] = combine(self.first[i], *amount);
+        for (index, amount) in other.first.iter().enumerate() {
+            self.first[index] = combine(self.first[index], *amount);
         }
         for (name, amount) in &other.extended {
             let slot = self.slot(name);
@@ -136,29 +136,29 @@ pub struct Sums {
 }
 
 impl Sums {
-    /// Adds the amounts multiplied by `times`, which may be negative.
-    pub fn add(&mut self, amounts: &Amounts, times: i128) {
-        for (i, amount) in amounts.first.iter().enumerate() {
-            self.first[i] += i128::from(*amount) * times;
+    /// Adds the amounts multiplied by `factor`, which may be negative.
+    pub fn add(&mut self, amounts: &Amounts, factor: i128) {
+        for (index, amount) in amounts.first.iter().enumerate() {
+            self.first[index] += i128::from(*amount) * factor;
         }
         for (name, amount) in &amounts.extended {
-            let delta = i128::from(*amount) * times;
-            match self.extended.binary_search_by(|(known, _)| known.cmp(name)) {
-                Ok(at) => {
-                    self.extended[at].1 += delta;
-                    if self.extended[at].1 == 0 {
-                        self.extended.remove(at);
+            let delta = i128::from(*amount) * factor;
+            match self.extended.binary_search_by(|(resource, _)| resource.cmp(name)) {
+                Ok(index) => {
+                    self.extended[index].1 += delta;
+                    if self.extended[index].1 == 0 {
+                        self.extended.remove(index);
                     }
                 }
-                Err(at) => self.extended.insert(at, (name.clone(), delta)),
+                Err(index) => self.extended.insert(index, (name.clone(), delta)),
             }
         }
     }
 
     pub fn get(&self, name: &str) -> i128 {
-        match FIRST.iter().position(|known| *known == name) {
-            Some(i) => self.first[i],
-            None => self.extended.iter().find(|(known, _)| **known == *name).map_or(0, |(_, amount)| *amount),
+        match FIRST.iter().position(|resource| *resource == name) {
+            Some(index) => self.first[index],
+            None => self.extended.iter().find(|(resource, _)| **resource == *name).map_or(0, |(_, amount)| *amount),
         }
     }
 }

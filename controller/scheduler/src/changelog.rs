@@ -32,10 +32,10 @@ impl<T: Copy> Changelog<T> {
         self.first + self.entries.len() as u64
     }
 
-    /// Retains at most `keep` changes, because reading more would be slower than a full scan.
-    pub fn push(&mut self, change: T, keep: usize) {
+    /// Retains at most `limit` changes, because reading more would be slower than a full scan.
+    pub fn push(&mut self, change: T, limit: usize) {
         self.entries.push_back(change);
-        while self.entries.len() > keep {
+        while self.entries.len() > limit {
             self.entries.pop_front();
             self.first += 1;
         }

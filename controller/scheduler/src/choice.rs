@@ -15,9 +15,9 @@ pub fn evaluate(state: &State, class: &Class, id: NodeId, node: &Node, part: Par
     if !fit::check(node, &class.facts, |_| {}) {
         return None;
     }
-    let pull = state.topology.read(&class.links, node, part).ok()?;
+    let affinity_score = state.topology.read(&class.links, node, part).ok()?;
     let outline = &state.nodes.outlines[id.index()];
-    Some(score(node, outline, &class.facts, state.siblings(class, id)).plus(pull))
+    Some(score(node, outline, &class.facts, state.siblings(class, id)).plus(affinity_score))
 }
 
 pub fn fits(state: &State, class: &Class, node: &Node) -> bool {
@@ -28,8 +28,8 @@ pub fn fits(state: &State, class: &Class, node: &Node) -> bool {
 pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
     let scored = |(id, node)| Some((evaluate(state, class, id, node, Part::All)?, id));
     if let Some(names) = class.facts.selection.names() {
-        let named = names.iter().filter_map(|name| state.nodes.find(name));
-        return named.map(|id| (id, &state.nodes.slab[id])).filter_map(scored).min().map(|(_, id)| id);
+        let named_nodes = names.iter().filter_map(|name| state.nodes.find(name));
+        return named_nodes.map(|id| (id, &state.nodes.slab[id])).filter_map(scored).min().map(|(_, id)| id);
     }
 
     let mut best = None;

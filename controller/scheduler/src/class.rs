@@ -143,14 +143,17 @@ impl PodTerm {
         }
 
         let match_keys = term.match_label_keys.as_ref();
-        let differ = term.mismatch_label_keys.as_ref();
+        let mismatch_keys = term.mismatch_label_keys.as_ref();
         PodTerm {
             namespaces,
             namespace_selector: term
                 .namespace_selector
                 .as_ref()
                 .map(|selector| Selector::of(selector, labels, None, None)),
-            selector: term.label_selector.as_ref().map(|selector| Selector::of(selector, labels, match_keys, differ)),
+            selector: term
+                .label_selector
+                .as_ref()
+                .map(|selector| Selector::of(selector, labels, match_keys, mismatch_keys)),
             key: term.topology_key.clone(),
         }
     }
@@ -227,14 +230,18 @@ impl PodClass {
         let labels = Labels::clone(&pod.labels);
 
         let affinity = spec.affinity.as_ref();
-        let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-        let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+        let pod_affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
+        let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
         let term = |term: &PodAffinityTerm| PodTerm::of(term, namespace, &labels);
-        let required_near = near.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
-        let required_apart = apart.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
-        let wanted_near = near.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let wanted_apart = apart.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let weighted = [(1, wanted_near), (-1, wanted_apart)].into_iter().flat_map(|(sign, list)| {
+        let required_affinity =
+            pod_affinity.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
+        let required_anti_affinity =
+            anti_affinity.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_ref());
+        let soft_affinity =
+            pod_affinity.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
+        let soft_anti_affinity =
+            anti_affinity.and_then(|rules| rules.preferred_during_scheduling_ignored_during_execution.as_ref());
+        let weighted = [(1, soft_affinity), (-1, soft_anti_affinity)].into_iter().flat_map(|(sign, list)| {
             list.into_iter()
                 .flatten()
                 .map(move |weighted| (sign * i64::from(weighted.weight), &weighted.pod_affinity_term))
@@ -264,8 +271,8 @@ impl PodClass {
         PodClass {
             requests: Amounts::requested_by(spec),
             ports: ports(spec),
-            near: required_near.into_iter().flatten().map(term).collect(),
-            apart: required_apart.into_iter().flatten().map(term).collect(),
+            near: required_affinity.into_iter().flatten().map(term).collect(),
+            apart: required_anti_affinity.into_iter().flatten().map(term).collect(),
             preferred_affinity: weighted.map(|(weight, preferred)| (weight, term(preferred))).collect(),
             hard_spread: spread(true),
             soft_spread: spread(false),
@@ -294,8 +301,8 @@ fn previous_nodes(pod: &Pod, view: &View) -> Option<NodeTerm> {
     let nodes = service.metadata.annotations.as_ref()?.get(compose::PREVIOUS_NODES)?;
 
     let values = Some(nodes.split(',').map(String::from).collect());
-    let named = NodeSelectorRequirement { key: "metadata.name".into(), operator: "In".into(), values };
-    Some(NodeTerm::of(&NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None }))
+    let requirement = NodeSelectorRequirement { key: "metadata.name".into(), operator: "In".into(), values };
+    Some(NodeTerm::of(&NodeSelectorTerm { match_fields: Some(vec![requirement]), match_expressions: None }))
 }
 
 fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelection, Vec<(i64, NodeTerm)>) {
@@ -341,8 +348,8 @@ const PER_POD_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.k
 
 fn siblings(pod: &Pod) -> Option<Spread> {
     // Owners whose pods share the labels of one template.
-    let of_a_kind = ["ReplicaSet", "ReplicationController", "StatefulSet"];
-    pod.identity.controller().filter(|owner| of_a_kind.contains(&&*owner.kind))?;
+    let template_owners = ["ReplicaSet", "ReplicationController", "StatefulSet"];
+    pod.identity.controller().filter(|owner| template_owners.contains(&&*owner.kind))?;
 
     let labels = pod.labels.iter().filter(|(key, _)| !PER_POD_LABELS.contains(&key.as_str()));
     let labels: Labels = labels.map(|(key, value)| (key.clone(), value.clone())).collect();

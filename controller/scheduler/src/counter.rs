@@ -71,9 +71,11 @@ impl CounterQuery {
 
 /// The terms that a placed pod imposes on others.
 pub fn carried(class: &PodClass) -> impl Iterator<Item = (&PodTerm, Role)> {
-    let apart = class.apart.iter().map(|term| (term, Role::Apart));
-    let near = class.near.iter().map(|term| (term, Role::Pull(REQUIRED_WEIGHT)));
-    apart.chain(near).chain(class.preferred_affinity.iter().map(|(weight, term)| (term, Role::Pull(*weight))))
+    let anti_affinity = class.apart.iter().map(|term| (term, Role::Apart));
+    let affinity = class.near.iter().map(|term| (term, Role::Pull(REQUIRED_WEIGHT)));
+    anti_affinity
+        .chain(affinity)
+        .chain(class.preferred_affinity.iter().map(|(weight, term)| (term, Role::Pull(*weight))))
 }
 
 /// The pod counts of one query, by topology domain.
@@ -130,21 +132,21 @@ impl Counter {
     /// Adds or removes pods of a counted class on a node. Returns true if the count changed.
     pub fn pods(&mut self, node: &Node, pods: PodCount, is_added: bool) -> bool {
         let is_spread = matches!(self.query.counted, Counted::Spread { .. });
-        let number = if is_spread { pods.pods - pods.ending } else { pods.pods };
-        if number == 0 {
+        let delta = if is_spread { pods.pods - pods.ending } else { pods.pods };
+        if delta == 0 {
             return false;
         }
         let Some(domain) = self.domain(node) else { return false };
 
         let count = self.counts.entry(domain).or_default();
         let before = *count;
-        *count = if is_added { before + number } else { before - number };
+        *count = if is_added { before + delta } else { before - delta };
         let after = *count;
         if after == 0 {
             self.counts.remove(&domain);
         }
 
-        self.total = if is_added { self.total + u64::from(number) } else { self.total - u64::from(number) };
+        self.total = if is_added { self.total + u64::from(delta) } else { self.total - u64::from(delta) };
         if is_spread {
             self.domains.pods(domain, before, after);
         }
@@ -187,7 +189,7 @@ impl Domains {
         self.by_pods.keys().next().copied().unwrap_or(0)
     }
 
-    fn leave(&mut self, pods: u32) {
+    fn decrement_histogram(&mut self, pods: u32) {
         if let Some(count) = self.by_pods.get_mut(&pods) {
             *count -= 1;
             if *count == 0 {
@@ -208,7 +210,7 @@ impl Domains {
             *nodes -= 1;
             if *nodes == 0 {
                 self.nodes.remove(&domain);
-                self.leave(pods);
+                self.decrement_histogram(pods);
             }
         }
     }
@@ -220,7 +222,7 @@ impl Domains {
             self.pods.insert(domain, after);
         }
         if self.nodes.contains_key(&domain) {
-            self.leave(before);
+            self.decrement_histogram(before);
             *self.by_pods.entry(after).or_default() += 1;
         }
     }

@@ -62,8 +62,8 @@ impl Directory {
     }
 
     /// The classes that a counter at this address may match.
-    pub fn classes(&self, at: Address, classes: &Slab<ClassId, Class>) -> Vec<ClassId> {
-        match at {
+    pub fn classes(&self, counter_address: Address, classes: &Slab<ClassId, Class>) -> Vec<ClassId> {
+        match counter_address {
             Some(address) => self.classes.get(&address).into_iter().flatten().copied().collect(),
             None => classes.iter().map(|(id, _)| id).collect(),
         }
@@ -72,10 +72,10 @@ impl Directory {
     /// The counters that may match a class.
     pub fn counters(&self, facts: &PodClass) -> Vec<CounterId> {
         let addresses = facts.labels.iter().map(|(key, value)| Some(address(key, value)));
-        let mut found: Vec<_> =
-            addresses.chain([None]).filter_map(|at| self.counters.get(&at)).flatten().copied().collect();
-        found.sort();
-        found.dedup();
-        found
+        let mut counters: Vec<_> =
+            addresses.chain([None]).filter_map(|address| self.counters.get(&address)).flatten().copied().collect();
+        counters.sort();
+        counters.dedup();
+        counters
     }
 }

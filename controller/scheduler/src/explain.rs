@@ -18,15 +18,15 @@ const PREEMPTION: &str = " no new claims to deallocate, preemption: ";
 /// Builds the message for a class that fits no node, by checking every node.
 pub fn explain(state: &State, class: &Class) -> String {
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
-    let mut helpful = 0;
-    let home = state.pinned_node(class);
+    let mut preemptible = 0;
+    let volume_node = state.pinned_node(class);
 
     for (id, node) in state.nodes.iter() {
-        let mut reasons = against(state, class, home, (id, node));
+        let mut reasons = rejection_reasons(state, class, volume_node, (id, node));
         if reasons.is_empty() && !class.facts.devices.is_empty() {
             reasons.push(Reason::Devices);
         }
-        helpful += usize::from(reasons.iter().all(Reason::is_resolvable_by_preemption));
+        preemptible += usize::from(reasons.iter().all(Reason::is_resolvable_by_preemption));
         for reason in reasons {
             *counts.entry(reason).or_default() += 1;
         }
@@ -38,16 +38,21 @@ pub fn explain(state: &State, class: &Class) -> String {
         *messages.entry(reason.to_string()).or_default() += count;
     }
     let reasons = messages.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    message(state.nodes.present.len(), reasons, helpful)
+    message(state.nodes.present.len(), reasons, preemptible)
 }
 
-/// The reasons that a node does not fit. `home` is the node where the class's volumes will be created, if known.
-fn against<'a>(state: &State, class: &'a Class, home: Option<NodeId>, (id, node): (NodeId, &Node)) -> Vec<Reason<'a>> {
+/// The reasons that a node does not fit. `volume_node` is where the class's volumes will be created, if known.
+fn rejection_reasons<'a>(
+    state: &State,
+    class: &'a Class,
+    volume_node: Option<NodeId>,
+    (id, node): (NodeId, &Node),
+) -> Vec<Reason<'a>> {
     let mut reasons = Vec::new();
     if fit::check(node, &class.facts, |reason| reasons.push(reason)) {
         reasons.extend(state.topology.read(&class.links, node, Part::All).err());
     }
-    if reasons.is_empty() && home.is_some_and(|home| home != id) {
+    if reasons.is_empty() && volume_node.is_some_and(|volume_node| volume_node != id) {
         reasons.push(Reason::Volume);
     }
     reasons
@@ -89,11 +94,11 @@ impl Scheduler {
     pub fn evaluate_nodes(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {
         let state = &self.state;
         let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
-        let home = state.pinned_node(class);
+        let volume_node = state.pinned_node(class);
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
 
         let evaluation = |(id, node): (NodeId, &Node)| {
-            let reasons = against(state, class, home, (id, node));
+            let reasons = rejection_reasons(state, class, volume_node, (id, node));
             let obstacle = reasons.iter().find_map(Obstacle::of);
 
             let mut against: Vec<_> = reasons.iter().map(Reason::to_string).collect();
@@ -123,18 +128,18 @@ pub fn unmet_message(total: usize, unmet: &Unmet) -> String {
     message(total, vec![reason], 0)
 }
 
-fn message(total: usize, mut reasons: Vec<String>, helpful: usize) -> String {
+fn message(total: usize, mut reasons: Vec<String>, preemptible: usize) -> String {
     if total == 0 {
         return "no nodes available to schedule pods".into();
     }
 
     reasons.sort();
     let mut preemption = Vec::new();
-    if total - helpful > 0 {
-        preemption.push(format!("{} Preemption is not helpful for scheduling", total - helpful));
+    if total - preemptible > 0 {
+        preemption.push(format!("{} Preemption is not helpful for scheduling", total - preemptible));
     }
-    if helpful > 0 {
-        preemption.push(format!("{helpful} No preemption victims found for incoming pod"));
+    if preemptible > 0 {
+        preemption.push(format!("{preemptible} No preemption victims found for incoming pod"));
     }
     preemption.sort();
 

@@ -42,12 +42,12 @@ impl PodFacts {
 }
 
 fn placement(pod: &Pod) -> Option<Placement> {
-    let is_ending = pod.is_deleting();
+    let is_terminating = pod.is_deleting();
     if let Some(node) = &pod.node {
-        return (!pod.is_finished()).then(|| Placement::On { node: node.to_string(), ending: is_ending });
+        return (!pod.is_finished()).then(|| Placement::On { node: node.to_string(), ending: is_terminating });
     }
     let is_gated = !pod.spec.scheduling_gates.is_empty();
-    let is_waiting = Strategy::of(&pod.spec).is_some() && !is_gated && !is_ending && &*pod.phase == "Pending";
+    let is_waiting = Strategy::of(&pod.spec).is_some() && !is_gated && !is_terminating && &*pod.phase == "Pending";
     is_waiting.then_some(Placement::Waiting)
 }
 

@@ -124,8 +124,7 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         return reject(Reason::NodeAffinity);
     }
 
-    let has_port_conflict =
-        class.ports.iter().any(|wanted| node.ports.keys().any(|taken| wanted.conflicts_with(taken)));
+    let has_port_conflict = class.ports.iter().any(|port| node.ports.keys().any(|used| port.conflicts_with(used)));
     if has_port_conflict && !bug!("ports_given_twice") {
         return reject(Reason::Ports);
     }
@@ -134,14 +133,14 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
     if i64::from(node.pods) + i64::from(!bug!("one_pod_too_many")) > node.pods_max {
         fits = reject(Reason::TooManyPods);
     }
-    for (i, requested) in class.requests.first.iter().enumerate().filter(|(_, requested)| **requested > 0) {
-        let allocatable = node.allocatable.first[i];
+    for (index, requested) in class.requests.first.iter().enumerate().filter(|(_, requested)| **requested > 0) {
+        let allocatable = node.allocatable.first[index];
         if *requested > allocatable {
-            fits = reject(Reason::NeverEnough(FIRST[i]));
-        } else if i128::from(*requested) > i128::from(allocatable) - node.requested.first[i]
+            fits = reject(Reason::NeverEnough(FIRST[index]));
+        } else if i128::from(*requested) > i128::from(allocatable) - node.requested.first[index]
             && !bug!("requests_do_not_add_up")
         {
-            fits = reject(Reason::Insufficient(FIRST[i]));
+            fits = reject(Reason::Insufficient(FIRST[index]));
         }
     }
 
@@ -154,8 +153,8 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         }
     }
 
-    let is_reached = |terms: &Vec<NodeTerm>| terms.iter().any(|term| term.matches(&node.name, &facts.labels));
-    if fits && !class.storage.reach.iter().all(is_reached) && !bug!("volumes_out_of_reach") {
+    let is_accessible = |terms: &Vec<NodeTerm>| terms.iter().any(|term| term.matches(&node.name, &facts.labels));
+    if fits && !class.storage.reach.iter().all(is_accessible) && !bug!("volumes_out_of_reach") {
         return reject(Reason::Volume);
     }
 
@@ -164,16 +163,20 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
 
 /// Checks the node's CSI drivers, volume limits and storage capacity. A volume that is already attached counts once.
 fn check_csi<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option<Reason<'a>> {
-    if !storage.capacity_topologies.iter().all(|places| places.iter().any(|place| place.matches(&facts.labels))) {
+    if !storage
+        .capacity_topologies
+        .iter()
+        .all(|topologies| topologies.iter().any(|topology| topology.matches(&facts.labels)))
+    {
         return Some(Reason::NoStorage);
     }
 
     storage.csi_volumes.iter().find_map(|(driver, _)| {
         let Some(volumes_max) = facts.drivers.get(driver) else { return Some(Reason::NoDriver(driver)) };
-        let of_driver = storage.csi_volumes.iter().filter(|(name, _)| name == driver);
-        let new = of_driver.filter(|volume| !node.volumes.contains_key(*volume)).count();
+        let driver_volumes = storage.csi_volumes.iter().filter(|(name, _)| name == driver);
+        let unattached = driver_volumes.filter(|volume| !node.volumes.contains_key(*volume)).count();
         let attached = node.volumes.keys().filter(|(name, _)| name == driver).count();
-        (new > 0 && (new + attached) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
+        (unattached > 0 && (unattached + attached) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
     })
 }
 

@@ -33,6 +33,7 @@ impl<T> Id<T> {
     pub fn new(index: u32) -> Self {
         Id(index, PhantomData)
     }
+
     pub fn index(self) -> usize {
         self.0 as usize
     }
@@ -97,11 +98,11 @@ impl<N, T> Slab<Id<N>, T> {
     }
 
     pub fn remove(&mut self, id: Id<N>) -> Option<T> {
-        let gone = self.items.get_mut(id.index())?.take();
-        if gone.is_some() {
+        let removed = self.items.get_mut(id.index())?.take();
+        if removed.is_some() {
             self.free.push(id.0);
         }
-        gone
+        removed
     }
 
     pub fn get(&self, id: Id<N>) -> Option<&T> {
@@ -109,11 +110,11 @@ impl<N, T> Slab<Id<N>, T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Id<N>, &T)> {
-        self.items.iter().enumerate().filter_map(|(i, item)| Some((Id::new(i as u32), item.as_ref()?)))
+        self.items.iter().enumerate().filter_map(|(index, item)| Some((Id::new(index as u32), item.as_ref()?)))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (Id<N>, &mut T)> {
-        self.items.iter_mut().enumerate().filter_map(|(i, item)| Some((Id::new(i as u32), item.as_mut()?)))
+        self.items.iter_mut().enumerate().filter_map(|(index, item)| Some((Id::new(index as u32), item.as_mut()?)))
     }
 
     pub fn len(&self) -> usize {

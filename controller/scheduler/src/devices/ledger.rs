@@ -17,7 +17,7 @@ pub struct Devices {
     pub classes: Table<Document>,
     pub claims: HashMap<Key, Claim>,
     /// The number of claims per device. Another writer may have allocated a device twice.
-    taken: HashMap<DeviceId, u32>,
+    claim_counts: HashMap<DeviceId, u32>,
 }
 
 #[derive(Debug)]
@@ -43,8 +43,8 @@ impl Devices {
             self.offers.set(&key.name, Some(slice));
         }
 
-        let known: Vec<_> = self.claims.keys().cloned().collect();
-        for key in known.iter().chain(view.resource_claims.iter().map(|(key, _)| key)) {
+        let tracked: Vec<_> = self.claims.keys().cloned().collect();
+        for key in tracked.iter().chain(view.resource_claims.iter().map(|(key, _)| key)) {
             self.sync_claim(view, key);
         }
     }
@@ -71,19 +71,19 @@ impl Devices {
     }
 
     pub fn is_taken(&self, device: &DeviceId) -> bool {
-        self.taken.contains_key(device)
+        self.claim_counts.contains_key(device)
     }
 
     fn set(&mut self, key: &Key, new: Option<Claim>) {
         let old = self.claims.remove(key);
         for device in old.iter().flat_map(|old| allocated_devices(old.allocation())) {
-            if let Some(count @ 2..) = self.taken.remove(&device) {
-                self.taken.insert(device, count - 1);
+            if let Some(count @ 2..) = self.claim_counts.remove(&device) {
+                self.claim_counts.insert(device, count - 1);
             }
         }
         if let Some(new) = new {
             for device in allocated_devices(new.allocation()) {
-                *self.taken.entry(device).or_default() += 1;
+                *self.claim_counts.entry(device).or_default() += 1;
             }
             self.claims.insert(key.clone(), new);
         }

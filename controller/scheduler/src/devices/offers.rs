@@ -36,12 +36,12 @@ impl Offers {
         let old = self.slices.remove(name);
         self.slices.extend(new.map(|slice| (name.to_owned(), slice.clone())));
 
-        for (slice, added) in [(old.as_ref(), false), (new, true)] {
+        for (slice, is_added) in [(old.as_ref(), false), (new, true)] {
             let Some(spec) = slice.map(|slice| &slice.json["spec"]) else { continue };
             let indexes = [(&mut self.by_pool, pool(spec)), (&mut self.by_node, str_at(spec, &["nodeName"]).into())];
             for (index, key) in indexes {
                 let names = index.entry(key.clone()).or_default();
-                if added {
+                if is_added {
                     names.insert(name.into());
                     continue;
                 }
@@ -61,14 +61,15 @@ impl Offers {
     /// The devices available to a node, sorted and deduplicated, and whether the list is complete. It is not while a
     /// pool is being updated.
     pub fn on(&self, node: &str, labels: &Labels) -> (Vec<Offer<'_>>, bool) {
-        let is_here =
-            |place: &Value| ["", node].contains(&str_at(place, &["nodeName"])) && matches_node(place, node, labels);
+        let is_on_node = |node_selection: &Value| {
+            ["", node].contains(&str_at(node_selection, &["nodeName"])) && matches_node(node_selection, node, labels)
+        };
         let generation = |spec: &Value| i64_at(spec, &["pool", "generation"]).unwrap_or(0);
         let candidates = self.specs(self.by_node.get(node)).chain(self.specs(self.by_node.get("")));
 
-        let mut found = BTreeMap::new();
+        let mut offers = BTreeMap::new();
         let mut is_complete = true;
-        for spec in candidates.filter(|spec| is_here(spec)) {
+        for spec in candidates.filter(|spec| is_on_node(spec)) {
             let generations = self.specs(self.by_pool.get(&pool(spec))).map(generation);
             if generations.clone().any(|other| other > generation(spec)) {
                 continue;
@@ -79,13 +80,13 @@ impl Offers {
                 continue;
             }
 
-            for device in list_at(spec, &["devices"]).iter().filter(|device| is_here(device)) {
+            for device in list_at(spec, &["devices"]).iter().filter(|device| is_on_node(device)) {
                 let id = [str_at(spec, &["driver"]), str_at(spec, &["pool", "name"]), str_at(device, &["name"])];
-                let place = if spec["perDeviceNodeSelection"] == true { device } else { spec };
-                found.insert(id, Offer { id: id.map(String::from), device, place });
+                let node_selection = if spec["perDeviceNodeSelection"] == true { device } else { spec };
+                offers.insert(id, Offer { id: id.map(String::from), device, place: node_selection });
             }
         }
-        (found.into_values().collect(), is_complete)
+        (offers.into_values().collect(), is_complete)
     }
 }
 
@@ -111,13 +112,13 @@ impl Offer<'_> {
     /// Whether a request tolerates the device's taints.
     pub fn is_tolerated(&self, request: &Value) -> bool {
         let tolerates = |toleration: &Value, taint: &Value| {
-            let agrees = |field: &str| ["", str_at(taint, &[field])].contains(&str_at(toleration, &[field]));
+            let matches_field = |field: &str| ["", str_at(taint, &[field])].contains(&str_at(toleration, &[field]));
             let is_equal = str_at(toleration, &["value"]) == str_at(taint, &["value"]);
-            agrees("key") && agrees("effect") && (toleration["operator"] == "Exists" || is_equal)
+            matches_field("key") && matches_field("effect") && (toleration["operator"] == "Exists" || is_equal)
         };
-        let mut hard = list_at(self.device, &["taints"])
+        let mut blocking = list_at(self.device, &["taints"])
             .iter()
             .filter(|taint| taint["effect"] == "NoSchedule" || taint["effect"] == "NoExecute");
-        hard.all(|taint| list_at(request, &["tolerations"]).iter().any(|toleration| tolerates(toleration, taint)))
+        blocking.all(|taint| list_at(request, &["tolerations"]).iter().any(|toleration| tolerates(toleration, taint)))
     }
 }

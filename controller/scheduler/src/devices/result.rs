@@ -77,14 +77,14 @@ impl<'a> Alternative<'a> {
 pub fn allocation(claim: &Document, chosen: &[(&Alternative<'_>, &Offer<'_>)], node: &str) -> Value {
     let mut results = Vec::new();
     let mut config = Vec::new();
-    for (at, (alternative, Offer { id: [driver, pool, device], .. })) in chosen.iter().enumerate() {
+    for (index, (alternative, Offer { id: [driver, pool, device], .. })) in chosen.iter().enumerate() {
         let mut result = json!({"request": alternative.name, "driver": driver, "pool": pool, "device": device});
         if let Some(tolerations) = alternative.spec.get("tolerations") {
             result["tolerations"] = tolerations.clone();
         }
         results.push(result);
 
-        let is_first_of_request = at == 0 || chosen[at - 1].0.name != alternative.name;
+        let is_first_of_request = index == 0 || chosen[index - 1].0.name != alternative.name;
         if is_first_of_request {
             let name = &alternative.name;
             let from_class =

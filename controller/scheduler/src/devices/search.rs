@@ -29,7 +29,7 @@ pub struct Search<'a> {
     devices: &'a Devices,
     /// The existing allocations of its claims, and its unallocated claims.
     allocated: Vec<&'a Value>,
-    open: Vec<&'a Document>,
+    unallocated: Vec<&'a Document>,
     requests: Vec<Vec<Alternative<'a>>>,
     matcher: Matcher,
 }
@@ -44,7 +44,7 @@ struct Matcher {
 /// An alternative on one node: `count` of these devices.
 struct Choice<'a> {
     alternative: &'a Alternative<'a>,
-    among: Vec<&'a Offer<'a>>,
+    eligible_offers: Vec<&'a Offer<'a>>,
     count: usize,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Search<'a> {
     /// An error applies to every node.
     pub fn new(devices: &'a Devices, claims: &[Key]) -> Result<Search<'a>, String> {
         let mut allocated = Vec::new();
-        let mut open = Vec::new();
+        let mut unallocated = Vec::new();
         let mut requests = Vec::new();
 
         for key in claims {
@@ -68,13 +68,13 @@ impl<'a> Search<'a> {
                 continue;
             }
 
-            open.push(&*claim.object);
+            unallocated.push(&*claim.object);
             for request in list_at(&claim.object.json, &["spec", "devices", "requests"]) {
                 requests.push(Alternative::all(&claim.object, request, &devices.classes)?);
             }
         }
 
-        Ok(Search { devices, allocated, open, requests, matcher: Matcher::default() })
+        Ok(Search { devices, allocated, unallocated, requests, matcher: Matcher::default() })
     }
 
     /// Returns a predicate for whether a node can satisfy the claims.
@@ -115,13 +115,17 @@ impl<'a> Search<'a> {
         }
 
         // With too few devices, no order can succeed.
-        let least = requests
+        let min_devices = requests
             .iter()
             .filter_map(|alternatives| alternatives.iter().map(|alternative| alternative.count).min())
             .fold(0, usize::saturating_add);
-        let free: BTreeSet<_> =
-            requests.iter().flatten().flat_map(|alternative| &alternative.among).map(|offer| &offer.id).collect();
-        if least > free.len() {
+        let free: BTreeSet<_> = requests
+            .iter()
+            .flatten()
+            .flat_map(|alternative| &alternative.eligible_offers)
+            .map(|offer| &offer.id)
+            .collect();
+        if min_devices > free.len() {
             return Ok(None);
         }
 
@@ -142,7 +146,7 @@ impl<'a> Search<'a> {
                 .collect();
             (Key::clone(&claim.identity.key), allocation(claim, &chosen, node))
         };
-        Ok(Some(self.open.iter().map(allocate).collect()))
+        Ok(Some(self.unallocated.iter().map(allocate).collect()))
     }
 
     /// Messages about devices or nodes skipped because of Skiff's limits.
@@ -184,7 +188,7 @@ impl Matcher {
 
         let wants_all = alternative.spec["allocationMode"] == "All";
         let mut selected = 0;
-        let mut among = Vec::new();
+        let mut eligible_offers = Vec::new();
         for offer in offers {
             let is_free = !devices.is_taken(&offer.id) && offer.is_tolerated(alternative.spec);
             if (is_free || wants_all) && self.selects(alternative, offer)? {
@@ -193,7 +197,7 @@ impl Matcher {
                     Some(field) => {
                         self.remarks.insert(format!("Devices with {field} are not supported."));
                     }
-                    None => among.extend(is_free.then_some(offer)),
+                    None => eligible_offers.extend(is_free.then_some(offer)),
                 }
             }
         }
@@ -203,37 +207,40 @@ impl Matcher {
             self.remarks.insert(format!("A claim has at most {CLAIM_DEVICES_MAX} devices."));
         }
 
-        let is_satisfiable = (1..=among.len().min(CLAIM_DEVICES_MAX)).contains(&count);
-        Ok(is_satisfiable.then_some(Choice { alternative, among, count }))
+        let is_satisfiable = (1..=eligible_offers.len().min(CLAIM_DEVICES_MAX)).contains(&count);
+        Ok(is_satisfiable.then_some(Choice { alternative, eligible_offers, count }))
     }
 }
 
 impl<'a> Attempt<'a> {
     fn satisfy(&mut self, requests: &[Vec<Choice<'a>>]) -> bool {
         let Some((choices, rest)) = requests.split_first() else { return true };
-        choices.iter().any(|choice| self.take(choice.alternative, &choice.among, choice.count, rest))
+        choices.iter().any(|choice| self.take(choice.alternative, &choice.eligible_offers, choice.count, rest))
     }
 
     /// Picks `count` more devices for an alternative, and then satisfies the remaining requests.
     fn take(
         &mut self,
         alternative: &'a Alternative<'a>,
-        among: &[&'a Offer<'a>],
+        eligible_offers: &[&'a Offer<'a>],
         count: usize,
         rest: &[Vec<Choice<'a>>],
     ) -> bool {
         if count == 0 {
             return self.satisfy(rest);
         }
-        for (at, &offer) in among.iter().enumerate() {
+        for (index, &offer) in eligible_offers.iter().enumerate() {
             self.steps += 1 + alternative.constraints().len();
-            if among.len() - at < count || self.steps > NODE_STEPS_MAX || self.chosen.len() == POD_DEVICES_MAX {
+            if eligible_offers.len() - index < count
+                || self.steps > NODE_STEPS_MAX
+                || self.chosen.len() == POD_DEVICES_MAX
+            {
                 break;
             }
 
             if self.allows(alternative, offer) {
                 self.chosen.push((alternative, offer));
-                if self.take(alternative, &among[at + 1..], count - 1, rest) {
+                if self.take(alternative, &eligible_offers[index + 1..], count - 1, rest) {
                     return true;
                 }
                 self.chosen.pop();
@@ -243,17 +250,21 @@ impl<'a> Attempt<'a> {
     }
 
     fn allows(&self, alternative: &Alternative<'_>, offer: &Offer<'_>) -> bool {
-        let of_claim = || self.chosen.iter().filter(|(other, _)| std::ptr::eq(other.claim, alternative.claim));
-        let holds = |constraint: &Value| {
+        let chosen_for_claim = || self.chosen.iter().filter(|(other, _)| std::ptr::eq(other.claim, alternative.claim));
+        let is_satisfied = |constraint: &Value| {
             let match_attribute = constraint["matchAttribute"].as_str();
             let name = match_attribute.unwrap_or_else(|| str_at(constraint, &["distinctAttribute"]));
             let value = offer.attribute(name);
-            let mut others = of_claim().filter(|(other, _)| other.is_target_of(constraint));
+            let mut others = chosen_for_claim().filter(|(other, _)| other.is_target_of(constraint));
             value.is_some() && others.all(|(_, other)| (other.attribute(name) == value) == match_attribute.is_some())
         };
 
         self.chosen.iter().all(|(_, other)| other.id != offer.id)
-            && of_claim().count() < CLAIM_DEVICES_MAX
-            && alternative.constraints().iter().filter(|constraint| alternative.is_target_of(constraint)).all(holds)
+            && chosen_for_claim().count() < CLAIM_DEVICES_MAX
+            && alternative
+                .constraints()
+                .iter()
+                .filter(|constraint| alternative.is_target_of(constraint))
+                .all(is_satisfied)
     }
 }

@@ -17,37 +17,39 @@ pub struct ClaimWrite {
 }
 
 impl ClaimWrite {
-    /// The subresource and a merge patch for the claim as it is `now`, with a version precondition. None if no write is
+    /// The subresource and a merge patch for the `latest` claim, with a version precondition. None if no write is
     /// needed.
     ///
     /// # Errors
     /// The claim has changed since the pod's node was chosen.
-    pub fn patch(&self, now: &Value, pod: &str, uid: &str) -> Result<Option<(&'static str, Value)>, String> {
-        let version = meta::resource_version(now);
-        let current_allocation = &now["status"]["allocation"];
+    pub fn patch(&self, latest: &Value, pod: &str, uid: &str) -> Result<Option<(&'static str, Value)>, String> {
+        let version = meta::resource_version(latest);
+        let current_allocation = &latest["status"]["allocation"];
         let status =
             |status: Value| Some(("status", json!({"metadata": {"resourceVersion": version}, "status": status})));
-        let mut reserved_for: Vec<_> = users(now).iter().filter(|user| user["uid"] != uid).cloned().collect();
+        let mut reserved_for: Vec<_> = users(latest).iter().filter(|user| user["uid"] != uid).cloned().collect();
         let is_unchanged = version == self.claim.resource_version;
 
         let Some(allocation) = &self.allocation else {
-            if is_reserved(now, uid) {
+            if is_reserved(latest, uid) {
                 return Ok(status(json!({"reservedFor": reserved_for})));
             }
             // An assumed allocation ends with any new version, so any change works. The controller reverts this one.
             let others: Vec<_> =
-                meta::finalizers(now).into_iter().filter(|finalizer| *finalizer != PROTECTION).collect();
+                meta::finalizers(latest).into_iter().filter(|finalizer| *finalizer != PROTECTION).collect();
             return Ok(
                 is_unchanged.then(|| ("", json!({"metadata": {"resourceVersion": version, "finalizers": others}})))
             );
         };
 
-        let is_open = is_unchanged && current_allocation.is_null() && meta::finalizers(now).contains(&PROTECTION);
-        if !is_open && current_allocation != allocation || meta::is_being_deleted(now) {
+        let is_allocatable =
+            is_unchanged && current_allocation.is_null() && meta::finalizers(latest).contains(&PROTECTION);
+        let has_changed = !is_allocatable && current_allocation != allocation;
+        if has_changed || meta::is_being_deleted(latest) {
             return Err(format!("resourceclaim {} has changed since its devices were chosen", self.claim.key));
         }
 
         reserved_for.push(user(pod, uid));
-        Ok(status(json!({"allocation": allocation, "reservedFor": reserved_for})).filter(|_| !is_reserved(now, uid)))
+        Ok(status(json!({"allocation": allocation, "reservedFor": reserved_for})).filter(|_| !is_reserved(latest, uid)))
     }
 }
