@@ -106,34 +106,36 @@ pub fn device_names(allocation: &Allocation) -> impl Iterator<Item = String> {
 /// own devices.
 pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceError> {
     let mut specs = Vec::new();
-    let mut broken = String::new();
+    let mut read_error = String::new();
     for (rank, dir) in dirs.iter().enumerate() {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        for file in files.filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")) {
+        for file in
+            files.filter(|file| file.extension().is_some_and(|extension| extension == "json" || extension == "yaml"))
+        {
             match read(&file) {
                 Ok(spec) => specs.push((rank, spec)),
-                Err(error) => broken = format!("; {} cannot be read: {error:.200}", file.display()),
+                Err(error) => read_error = format!("; {} cannot be read: {error:.200}", file.display()),
             }
         }
     }
 
-    Ok(choose(&specs, names).map_err(|error| format!("{error} (looked in {dirs:?}{broken})"))?)
+    Ok(choose(&specs, names).map_err(|error| format!("{error} (looked in {dirs:?}{read_error})"))?)
 }
 
 fn read(file: &Path) -> Result<Spec, String> {
-    if !file.metadata().is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX) {
+    if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() <= FILE_BYTES_MAX) {
         return Err(format!("not a regular file of at most {FILE_BYTES_MAX} bytes"));
     }
 
-    let opened = File::open(file).map_err(|error| error.to_string())?;
-    let text = std::io::read_to_string(&opened).map_err(|error| error.to_string())?;
+    let handle = File::open(file).map_err(|error| error.to_string())?;
+    let text = std::io::read_to_string(&handle).map_err(|error| error.to_string())?;
     let spec: Spec = skiff_json::from_str(&text)
         .or_else(|_| skiff_objects::yaml::from_str(&text))
         .map_err(|error| error.to_string())?;
 
     let dir = file.parent().unwrap_or(file);
     let is_protected = |metadata: &Metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0;
-    let unprotected = [(file, opened.metadata()), (dir, dir.metadata())]
+    let unprotected = [(file, handle.metadata()), (dir, dir.metadata())]
         .into_iter()
         .find(|(_, metadata)| !metadata.as_ref().is_ok_and(is_protected));
     Ok(Spec { unprotected: unprotected.map(|(path, _)| path.to_owned()), ..spec })
@@ -141,24 +143,31 @@ fn read(file: &Path) -> Result<Spec, String> {
 
 fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {
     let mut resolved = Vec::new();
-    let mut used = BTreeSet::new();
+    let mut applied_specs = BTreeSet::new();
     let mut seen = BTreeSet::new();
 
-    for name in names.iter().filter(|name| seen.insert(*name)) {
+    for name in names {
+        if !seen.insert(name) {
+            continue;
+        }
+
         let (kind, device_name) = name.split_once('=').unwrap_or((name, ""));
-        let of_kind = specs.iter().enumerate().filter(|(_, (_, spec))| spec.kind == kind);
-        let mut found: Vec<_> = of_kind
-            .filter_map(|(at, (rank, spec))| {
-                Some((rank, at, spec.devices.iter().find(|device| device.name == device_name)?))
+        let specs_of_kind = specs.iter().enumerate().filter(|(_, (_, spec))| spec.kind == kind);
+        let mut definitions: Vec<_> = specs_of_kind
+            .filter_map(|(spec_index, (rank, spec))| {
+                Some((rank, spec_index, spec.devices.iter().find(|device| device.name == device_name)?))
             })
             .collect();
-        found.sort_by_key(|(rank, ..)| *rank);
-        let (rank, at, device) = found.pop().ok_or_else(|| format!("unresolvable CDI device {name:.200}"))?;
-        if found.last().is_some_and(|(other, ..)| *other == rank) {
+        definitions.sort_by_key(|(rank, ..)| *rank);
+        let (rank, spec_index, device) =
+            definitions.pop().ok_or_else(|| format!("unresolvable CDI device {name:.200}"))?;
+        if definitions.last().is_some_and(|(other_rank, ..)| *other_rank == rank) {
             return Err(format!("CDI device {name} is defined in two files in the same directory; remove one"));
         }
 
-        let spec_edits = used.insert(at).then_some(&specs[at].1.container_edits);
+        let (_, spec) = &specs[spec_index];
+        let is_first_use = applied_specs.insert(spec_index);
+        let spec_edits = is_first_use.then_some(&spec.container_edits);
         for edits in spec_edits.into_iter().chain([&device.container_edits]) {
             if let Some(feature) = edits.unsupported() {
                 return Err(format!(
@@ -166,7 +175,7 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
                 ));
             }
             for hook in &edits.hooks {
-                hook.check(&specs[at].1).map_err(|reason| format!("CDI device {name} has a hook, but {reason}"))?;
+                hook.check(spec).map_err(|reason| format!("CDI device {name} has a hook, but {reason}"))?;
             }
             resolved.push(edits.clone());
         }
@@ -187,7 +196,7 @@ impl Hook {
             "its path is not absolute"
         } else if self.timeout == Some(0) {
             "its timeout is 0"
-        } else if self.env.iter().any(|entry| entry.find('=').is_none_or(|at| at == 0)) {
+        } else if self.env.iter().any(|entry| entry.find('=').is_none_or(|position| position == 0)) {
             "an entry of its env is not NAME=VALUE"
         } else {
             return Ok(());
@@ -200,14 +209,14 @@ impl DeviceNode {
     /// Returns the host path, or an error if its owner or mode differs from the spec.
     pub fn source(&self) -> Result<PathBuf, DeviceError> {
         let path = self.host_path.as_ref().unwrap_or(&self.path);
-        let found = std::fs::metadata(path).map_err(|error| format!("the CDI device node {path}: {error}"))?;
+        let metadata = std::fs::metadata(path).map_err(|error| format!("the CDI device node {path}: {error}"))?;
         let requested = [
-            (self.uid, found.uid()),
-            (self.gid, found.gid()),
-            (self.file_mode.map(|mode| mode & 0o777), found.mode() & 0o777),
+            (self.uid, metadata.uid()),
+            (self.gid, metadata.gid()),
+            (self.file_mode.map(|mode| mode & 0o777), metadata.mode() & 0o777),
         ];
 
-        if requested.iter().any(|(requested, is)| requested.is_some_and(|requested| requested != *is)) {
+        if requested.iter().any(|(requested, actual)| requested.is_some_and(|requested| requested != *actual)) {
             return Err(format!(
                 "CDI device node {path} specifies a uid, gid or fileMode that differs from the host file; change the host file to match"
             ).into());

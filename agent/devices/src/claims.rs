@@ -23,7 +23,7 @@ pub struct ClaimManager {
     mounts: Arc<VolumeManager>,
     /// Mirrors the state file.
     records: watch::Sender<Vec<PreparedClaim>>,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// One lock per driver.
     driver_locks: Mutex<HashMap<String, Arc<Mutex<()>>>>,
 }
@@ -40,7 +40,7 @@ impl ClaimManager {
             file,
             mounts,
             records: watch::Sender::new(records),
-            writing: Mutex::default(),
+            write_lock: Mutex::default(),
             driver_locks: Mutex::default(),
         })
     }
@@ -106,7 +106,7 @@ impl ClaimManager {
     async fn prepare_record(&self, record: PreparedClaim) -> Result<(), String> {
         // Connect first, so that a pod whose driver was never present does not wait for it to terminate.
         let mut driver = self.dial(&record).await?;
-        let _turn = self.lock_driver(&record).await;
+        let _guard = self.lock_driver(&record).await;
         if let Some(other) = self.records.borrow().iter().find(|other| record.waits_for(other)) {
             return Err(format!("pod {} has not released its devices yet", other.pod));
         }
@@ -121,7 +121,7 @@ impl ClaimManager {
     }
 
     async fn release(&self, record: &PreparedClaim) -> Result<(), String> {
-        let _turn = self.lock_driver(record).await;
+        let _guard = self.lock_driver(record).await;
 
         let is_last = self.records.borrow().iter().all(|other| other.is(record) || !other.shares(record));
         if is_last {
@@ -142,12 +142,12 @@ impl ClaimManager {
     }
 
     async fn lock_driver(&self, record: &PreparedClaim) -> OwnedMutexGuard<()> {
-        let lock_driver = self.driver_locks.lock().await.entry(record.driver.clone()).or_default().clone();
-        lock_driver.lock_owned().await
+        let lock = self.driver_locks.lock().await.entry(record.driver.clone()).or_default().clone();
+        lock.lock_owned().await
     }
 
     async fn replace(&self, old: &PreparedClaim, new: Option<PreparedClaim>) -> Result<(), String> {
-        let _turn = self.writing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let file = self.file.clone();
         let is_removal = new.is_none();
         let records: Vec<_> =

@@ -45,7 +45,7 @@ pub struct AdvertisedDevices {
     /// Counts registrations. Only the latest one may update the resource.
     generation: u64,
     /// Held from device selection until the ledger is updated.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    allocation_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The node's device manager. Cheap to clone.
@@ -116,7 +116,7 @@ impl DeviceManager {
     /// Follows the plugin's device list, and returns the reason when the stream closes.
     async fn follow(&self, resource: &str, generation: u64, socket: &Path) -> String {
         let (plugin, mut lists) = match Plugin::dial(socket).await {
-            Ok(dialled) => dialled,
+            Ok(connection) => connection,
             Err(reason) => return reason,
         };
 
@@ -145,27 +145,27 @@ impl DeviceManager {
     /// if no plugin provides the resource.
     pub async fn allocate(
         &self,
-        holder: &DeviceOwner,
+        owner: &DeviceOwner,
         resource: &str,
         count: usize,
     ) -> Result<Option<Allocation>, DeviceError> {
         let offer = || self.offers.borrow().get(resource).cloned();
-        let Some(AdvertisedDevices { turn, .. }) = offer() else { return Ok(None) };
-        let _turn = turn.lock().await;
+        let Some(AdvertisedDevices { allocation_lock, .. }) = offer() else { return Ok(None) };
+        let _guard = allocation_lock.lock().await;
 
         let AdvertisedDevices { plugin, healthy, .. } = offer().unwrap_or_default();
         let plugin = || plugin.clone().ok_or("its plugin is not registered; check that it is running on this node");
-        let held = self
+        let existing = self
             .ledger()
             .holdings
             .iter()
-            .find(|holding| holding.holder == *holder && holding.resource == resource)
+            .find(|assignment| assignment.holder == *owner && assignment.resource == resource)
             .cloned();
-        let holding = match held {
-            Some(holding) => holding,
+        let assignment = match existing {
+            Some(assignment) => assignment,
             None => {
                 let mut plugin = plugin()?;
-                let candidates = self.ledger().candidates(&holder.pod, resource, &healthy);
+                let candidates = self.ledger().candidates(&owner.pod, resource, &healthy);
                 let available = candidates.inherited.len() + candidates.free.len();
                 if available < count {
                     return Err(format!(
@@ -180,7 +180,7 @@ impl DeviceManager {
                 let allocation = plugin.allocate(ids.clone()).await?;
                 let pre_start = plugin.options.pre_start_required;
                 self.save_assignment(DeviceAssignment {
-                    holder: holder.clone(),
+                    holder: owner.clone(),
                     resource: resource.into(),
                     ids,
                     allocation,
@@ -189,34 +189,35 @@ impl DeviceManager {
             }
         };
 
-        if holding.pre_start {
-            plugin()?.pre_start(holding.ids).await?;
+        if assignment.pre_start {
+            plugin()?.pre_start(assignment.ids).await?;
         }
-        Ok(Some(holding.allocation))
+        Ok(Some(assignment.allocation))
     }
 
     /// Persists an assignment. Fails if it cannot be saved, because a restarted agent would not know about it.
-    fn save_assignment(&self, holding: DeviceAssignment) -> Result<DeviceAssignment, String> {
+    fn save_assignment(&self, assignment: DeviceAssignment) -> Result<DeviceAssignment, String> {
         let mut ledger = self.ledger();
-        ledger.holdings.push(holding.clone());
+        ledger.holdings.push(assignment.clone());
         if let Err(error) = ledger.save(&self.file) {
             ledger.holdings.pop();
             return Err(format!("write {}: {error}", self.file.display()));
         }
-        Ok(holding)
+        Ok(assignment)
     }
 
-    /// Releases the devices of pods for which `is_over` returns true.
-    pub fn release(&self, is_over: impl Fn(&str) -> bool) {
-        self.update_ledger(|ledger| ledger.holdings.extract_if(.., |holding| is_over(&holding.holder.pod)).count() > 0);
+    /// Releases the devices of pods for which `is_terminated` returns true.
+    pub fn release(&self, is_terminated: impl Fn(&str) -> bool) {
+        self.update_ledger(|ledger| {
+            ledger.holdings.extract_if(.., |assignment| is_terminated(&assignment.holder.pod)).count() > 0
+        });
     }
 
     /// Updates the ledger and saves it if `change` returns true.
     fn update_ledger(&self, change: impl FnOnce(&mut Ledger) -> bool) {
         let mut ledger = self.ledger();
-        if change(&mut ledger)
-            && let Err(error) = ledger.save(&self.file)
-        {
+        let has_changed = change(&mut ledger);
+        if has_changed && let Err(error) = ledger.save(&self.file) {
             tracing::warn!("write {}: {error}", self.file.display());
         }
     }

@@ -54,25 +54,26 @@ impl Ledger {
     }
 
     pub fn save(&self, file: &Path) -> io::Result<()> {
-        let fresh = file.with_extension("new");
-        let mut out = std::fs::File::create(&fresh)?;
-        out.write_all(&skiff_json::to_vec(self)?)?;
-        out.sync_all()?;
-        std::fs::rename(fresh, file)?;
+        let temp_path = file.with_extension("new");
+        let mut temp_file = std::fs::File::create(&temp_path)?;
+        temp_file.write_all(&skiff_json::to_vec(self)?)?;
+        temp_file.sync_all()?;
+        std::fs::rename(temp_path, file)?;
         // If a power failure lost a resource name, containers that request it would start without devices.
         std::fs::File::open(file.parent().unwrap_or(file))?.sync_all()
     }
 
     pub fn candidates(&self, pod: &str, resource: &str, healthy: &BTreeSet<String>) -> Candidates {
-        let mut taken = BTreeSet::new();
-        let mut left = BTreeSet::new();
-        for holding in self.holdings.iter().filter(|holding| holding.resource == resource) {
-            let set = if holding.holder.pod == pod && holding.holder.is_init { &mut left } else { &mut taken };
-            set.extend(&holding.ids);
+        let mut in_use = BTreeSet::new();
+        let mut reusable = BTreeSet::new();
+        for assignment in self.holdings.iter().filter(|assignment| assignment.resource == resource) {
+            let set =
+                if assignment.holder.pod == pod && assignment.holder.is_init { &mut reusable } else { &mut in_use };
+            set.extend(&assignment.ids);
         }
 
         let (inherited, free) =
-            healthy.iter().filter(|id| !taken.contains(id)).cloned().partition(|id| left.contains(id));
+            healthy.iter().filter(|id| !in_use.contains(id)).cloned().partition(|id| reusable.contains(id));
         Candidates { inherited, free }
     }
 }
@@ -80,8 +81,8 @@ impl Ledger {
 impl Candidates {
     /// Picks up to `count` devices, honouring the plugin's preferences among the free ones.
     pub fn choose(self, count: usize, preferred: &BTreeSet<String>) -> Vec<String> {
-        let (first, others): (Vec<_>, Vec<_>) = self.free.into_iter().partition(|id| preferred.contains(id));
-        self.inherited.into_iter().chain(first).chain(others).take(count).collect()
+        let (preferred_ids, other_ids): (Vec<_>, Vec<_>) = self.free.into_iter().partition(|id| preferred.contains(id));
+        self.inherited.into_iter().chain(preferred_ids).chain(other_ids).take(count).collect()
     }
 }
 

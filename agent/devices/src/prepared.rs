@@ -71,13 +71,13 @@ impl PreparedClaim {
 
     /// The CDI device names for one request, or for all requests if `request` is empty.
     pub fn names(&self, request: &str) -> impl Iterator<Item = &String> {
-        let is_for = move |device: &&Device| {
+        let serves_request = move |device: &&Device| {
             let mut names = device.request_names.iter();
             request.is_empty()
                 || device.request_names.is_empty()
                 || names.any(|name| name.split('/').next() == Some(request))
         };
-        self.devices.iter().filter(is_for).flat_map(|device| &device.cdi_device_ids)
+        self.devices.iter().filter(serves_request).flat_map(|device| &device.cdi_device_ids)
     }
 }
 
@@ -89,11 +89,11 @@ pub fn load(file: &Path) -> io::Result<Vec<PreparedClaim>> {
 }
 
 pub fn save(file: &Path, claims: &[PreparedClaim]) -> io::Result<()> {
-    let fresh = file.with_extension("new");
-    let mut out = File::create(&fresh)?;
-    out.write_all(&skiff_json::to_vec(claims)?)?;
-    out.sync_all()?;
-    fs::rename(fresh, file)?;
+    let temp_path = file.with_extension("new");
+    let mut temp_file = File::create(&temp_path)?;
+    temp_file.write_all(&skiff_json::to_vec(claims)?)?;
+    temp_file.sync_all()?;
+    fs::rename(temp_path, file)?;
     File::open(file.parent().unwrap_or(file))?.sync_all()
 }
 

@@ -25,27 +25,27 @@ const END_HEADERS: u8 = 4;
 
 /// Serves the connection until it closes, calling `register` for each valid request.
 pub async fn serve(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io::Result<()> {
-    let (from, mut to) = socket.into_split();
-    let mut from = BufReader::new(from).take(BYTES_MAX as u64);
-    to.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
-    from.read_exact(&mut [0; PREFACE_BYTES]).await?;
+    let (reader, mut writer) = socket.into_split();
+    let mut reader = BufReader::new(reader).take(BYTES_MAX as u64);
+    writer.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
+    reader.read_exact(&mut [0; PREFACE_BYTES]).await?;
 
     let mut bodies: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     loop {
-        let head = from.read_u32().await?;
-        let flags = from.read_u8().await?;
-        let stream = from.read_u32().await?;
-        let kind = head as u8;
-        let mut payload = vec![0; BYTES_MAX.min(head as usize >> 8)];
-        from.read_exact(&mut payload).await?;
+        let length_and_type = reader.read_u32().await?;
+        let flags = reader.read_u8().await?;
+        let stream = reader.read_u32().await?;
+        let kind = length_and_type as u8;
+        let mut payload = vec![0; BYTES_MAX.min(length_and_type as usize >> 8)];
+        reader.read_exact(&mut payload).await?;
 
         match kind {
-            SETTINGS if flags & ACK == 0 => to.write_all(&frame(SETTINGS, ACK, 0, &[])).await?,
-            PING if flags & ACK == 0 => to.write_all(&frame(PING, ACK, 0, &payload)).await?,
+            SETTINGS if flags & ACK == 0 => writer.write_all(&frame(SETTINGS, ACK, 0, &[])).await?,
+            PING if flags & ACK == 0 => writer.write_all(&frame(PING, ACK, 0, &payload)).await?,
             DATA if flags & END_STREAM == 0 => bodies.entry(stream).or_default().extend(payload),
             DATA => {
                 let body = [bodies.remove(&stream).unwrap_or_default(), payload].concat();
-                to.write_all(&response(stream, request(&body).map(&register))).await?;
+                writer.write_all(&response(stream, request(&body).map(&register))).await?;
             }
             _ => {}
         }
@@ -57,15 +57,15 @@ fn request(body: &[u8]) -> Result<RegisterRequest, &'static str> {
     let request =
         body.get(5..).and_then(|bytes| RegisterRequest::decode(bytes).ok()).ok_or("invalid RegisterRequest")?;
 
-    let is_word = |text: &str, most: usize| {
-        let ends_well = text.trim_matches(['-', '_', '.']) == text && (1..=most).contains(&text.len());
-        ends_well && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+    let is_valid_name = |text: &str, max_len: usize| {
+        let has_valid_shape = text.trim_matches(['-', '_', '.']) == text && (1..=max_len).contains(&text.len());
+        has_valid_shape && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
     };
 
     let (domain, name) = request.resource_name.split_once('/').unwrap_or_default();
     if request.version != "v1beta1" {
         Err("this node supports only version v1beta1")
-    } else if !is_word(domain, 253) || !is_word(name, 63) || domain.ends_with("kubernetes.io") {
+    } else if !is_valid_name(domain, 253) || !is_valid_name(name, 63) || domain.ends_with("kubernetes.io") {
         Err("the resource name must be DOMAIN/NAME, with a vendor domain")
     } else if request.endpoint.is_empty() || request.endpoint.contains('/') {
         Err("the endpoint must be the name of a socket in the same directory as kubelet.sock")
