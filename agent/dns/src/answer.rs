@@ -27,8 +27,8 @@ pub enum Reply {
     Ignore,
 }
 
-/// Handles one query. `turn` rotates the records, to balance clients that use only the first.
-pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
+/// Handles one query. `rotation` shifts the order of the records, to balance clients that use only the first.
+pub fn answer(zone: &Zone, question: &[u8], rotation: usize) -> Reply {
     let request = match Message::from_vec(question) {
         Ok(request) => request,
         Err(_) => return reject_malformed(question),
@@ -44,7 +44,7 @@ pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
         (OpCode::Query, [query]) if matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) => {
             ResponseCode::Refused
         }
-        (OpCode::Query, [query]) if query.query_class == DNSClass::IN => return in_zone(zone, query, reply, turn),
+        (OpCode::Query, [query]) if query.query_class == DNSClass::IN => return in_zone(zone, query, reply, rotation),
         (OpCode::Query, [_]) => ResponseCode::Refused,
         (OpCode::Query, _) => ResponseCode::FormErr,
         _ => ResponseCode::NotImp,
@@ -66,45 +66,46 @@ pub fn failure(question: &[u8], code: ResponseCode) -> Option<Message> {
 /// Additional records go first, without the TC flag (RFC 2181, 9). After that the response keeps as many answers as
 /// fit, for resolvers that never retry over TCP.
 pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
-    let most = usize::from(udp_bytes.unwrap_or(u16::MAX));
+    let max_bytes = usize::from(udp_bytes.unwrap_or(u16::MAX));
     // The encoder itself truncates at the largest message, and sets the flag.
     let is_untruncated = |bytes: &[u8], message: &Message| message.metadata.truncation || bytes[2] & TRUNCATED == 0;
-    let fitting =
-        |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= most && is_untruncated(bytes, message));
-    if let Some(bytes) = fitting(message) {
-        return Some(bytes);
-    }
-
-    let mut cut = message.clone();
-    cut.additionals.clear();
-    if let Some(bytes) = fitting(&cut) {
-        return Some(bytes);
-    }
-
-    cut.authorities.clear();
-    cut.metadata.truncation = true;
-    let mut encode_first = |count: usize| {
-        cut.answers = message.answers[..count].to_vec();
-        cut.to_vec().ok()
+    let encode_if_fits = |message: &Message| {
+        message.to_vec().ok().filter(|bytes| bytes.len() <= max_bytes && is_untruncated(bytes, message))
     };
-    let counts: Vec<_> = (1..=message.answers.len().min(most / RECORD_BYTES_MIN)).collect();
+    if let Some(bytes) = encode_if_fits(message) {
+        return Some(bytes);
+    }
+
+    let mut truncated = message.clone();
+    truncated.additionals.clear();
+    if let Some(bytes) = encode_if_fits(&truncated) {
+        return Some(bytes);
+    }
+
+    truncated.authorities.clear();
+    truncated.metadata.truncation = true;
+    let mut encode_first = |count: usize| {
+        truncated.answers = message.answers[..count].to_vec();
+        truncated.to_vec().ok()
+    };
+    let counts: Vec<_> = (1..=message.answers.len().min(max_bytes / RECORD_BYTES_MIN)).collect();
     let is_complete = |bytes: &[u8], count: usize| usize::from(u16::from_be_bytes([bytes[6], bytes[7]])) == count;
     let count = counts.partition_point(|count| {
-        encode_first(*count).is_some_and(|bytes| bytes.len() <= most && is_complete(&bytes, *count))
+        encode_first(*count).is_some_and(|bytes| bytes.len() <= max_bytes && is_complete(&bytes, *count))
     });
     encode_first(count)
 }
 
 /// Like [`encode`] for a UDP query. The query is parsed again only if the response is long.
 pub fn datagram(message: &Message, question: &[u8]) -> Option<Vec<u8>> {
-    let short = message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(UDP_BYTES_PLAIN));
-    short.or_else(|| encode(message, Some(udp_bytes(question))))
+    let small_response = message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(UDP_BYTES_PLAIN));
+    small_response.or_else(|| encode(message, Some(udp_bytes(question))))
 }
 
 /// The largest UDP response that the client accepts.
 pub fn udp_bytes(question: &[u8]) -> u16 {
-    let offered = Message::from_vec(question).ok().and_then(|request| request.edns).map(|edns| edns.max_payload());
-    offered.unwrap_or(UDP_BYTES_PLAIN).clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX)
+    let advertised = Message::from_vec(question).ok().and_then(|request| request.edns).map(|edns| edns.max_payload());
+    advertised.unwrap_or(UDP_BYTES_PLAIN).clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX)
 }
 
 pub(crate) fn reply_to(request: &Message) -> Message {
@@ -114,10 +115,10 @@ pub(crate) fn reply_to(request: &Message) -> Message {
     reply.metadata.recursion_available = true;
     reply.add_queries(request.queries.iter().cloned());
 
-    if let Some(offered) = &request.edns {
+    if let Some(request_edns) = &request.edns {
         let mut edns = Edns::new();
         // RFC 3225, 3.
-        edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(offered.flags().dnssec_ok);
+        edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(request_edns.flags().dnssec_ok);
         reply.set_edns(edns);
     }
 
@@ -135,15 +136,15 @@ fn reject_malformed(question: &[u8]) -> Reply {
     }
 }
 
-fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply {
+fn in_zone(zone: &Zone, query: &Query, mut reply: Message, rotation: usize) -> Reply {
     let name = query.name();
     let kind = query.query_type();
-    let found = zone.find(name, kind);
-    reply.metadata.authoritative = !matches!(found, Lookup::OutOfZone);
+    let lookup = zone.find(name, kind);
+    reply.metadata.authoritative = !matches!(lookup, Lookup::OutOfZone);
 
-    match found {
+    match lookup {
         Lookup::OutOfZone => return Reply::Forward,
-        Lookup::Records(records) => add(zone, &mut reply, name, records, turn),
+        Lookup::Records(records) => add(zone, &mut reply, name, records, rotation),
         Lookup::Alias { targets, records } => {
             let mut target = name.clone();
             for next in targets {
@@ -156,7 +157,7 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
                     let exists = zone.find(&target, kind) != Lookup::NoName;
                     set_negative(zone, &mut reply, if exists { ResponseCode::NoError } else { ResponseCode::NXDomain });
                 }
-                Some(records) => add(zone, &mut reply, &target, records, turn),
+                Some(records) => add(zone, &mut reply, &target, records, rotation),
                 None => return Reply::Chase { so_far: Box::new(reply), target, kind },
             }
         }
@@ -168,9 +169,9 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
     Reply::Answer(Box::new(reply))
 }
 
-pub(crate) fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, turn: usize) {
+pub(crate) fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, rotation: usize) {
     if !records.is_empty() {
-        let middle = turn % records.len();
+        let middle = rotation % records.len();
         records.rotate_left(middle);
     }
 

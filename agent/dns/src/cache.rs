@@ -34,7 +34,7 @@ pub struct Cache(HashMap<Question, Entry>);
 
 struct Entry {
     answer: Vec<u8>,
-    at: Instant,
+    stored_at: Instant,
     ttl: Duration,
     is_prefetched: bool,
 }
@@ -43,8 +43,8 @@ impl Cache {
     /// Returns the response with its remaining TTL. The flag requests a prefetch, and is set once, in the last fifth of
     /// the TTL.
     pub fn get(&mut self, question: &Question, now: Instant) -> Option<(Message, bool)> {
-        let entry = self.0.get_mut(question).filter(|entry| now < entry.at + entry.ttl)?;
-        let remaining = entry.at + entry.ttl - now;
+        let entry = self.0.get_mut(question).filter(|entry| now < entry.stored_at + entry.ttl)?;
+        let remaining = entry.stored_at + entry.ttl - now;
         let mut answer = Message::from_vec(&entry.answer).ok()?;
         for record in answer.answers.iter_mut().chain(&mut answer.authorities).chain(&mut answer.additionals) {
             record.ttl = record.ttl.min(remaining.as_secs() as u32);
@@ -62,12 +62,12 @@ impl Cache {
         if self.0.len() >= ENTRIES_MAX {
             // Evict expired entries, then arbitrary ones down to three quarters, so that eviction is rare.
             let mut slots = 0..ENTRIES_MAX * 3 / 4;
-            self.0.retain(|_, entry| now < entry.at + entry.ttl && slots.next().is_some());
+            self.0.retain(|_, entry| now < entry.stored_at + entry.ttl && slots.next().is_some());
         }
 
         self.0.insert(
             question,
-            Entry { answer, at: now, ttl: Duration::from_secs(seconds.into()), is_prefetched: false },
+            Entry { answer, stored_at: now, ttl: Duration::from_secs(seconds.into()), is_prefetched: false },
         );
     }
 }
@@ -76,12 +76,12 @@ impl Cache {
 /// Failures are never cached.
 fn cache_ttl_s(answer: &Message) -> Option<u32> {
     let negative_ttl = answer.authorities.iter().filter_map(|record| match &record.data {
-        RData::SOA(start) => Some(start.minimum.min(record.ttl)),
+        RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
         _ => None,
     });
-    let least = answer.answers.iter().map(|record| record.ttl).chain(negative_ttl).min()?;
+    let min_ttl = answer.answers.iter().map(|record| record.ttl).chain(negative_ttl).min()?;
     matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
-        .then_some(least.min(TTL_MAX_S))
+        .then_some(min_ttl.min(TTL_MAX_S))
 }
 
 #[cfg(test)]

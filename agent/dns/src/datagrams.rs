@@ -27,14 +27,14 @@ impl Default for RecvBatch {
 impl RecvBatch {
     /// Waits for at least one datagram, and returns the batch with the sender addresses.
     pub async fn receive(&mut self, socket: &UdpSocket) -> io::Result<impl Iterator<Item = (&[u8], SocketAddr)>> {
-        let take = || {
+        let receive_batch = || {
             let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
             let mut slices: Vec<_> = self.buffers.iter_mut().map(|buffer| [IoSliceMut::new(buffer)]).collect();
             let received = recvmmsg(socket.as_raw_fd(), &mut headers, &mut slices, MsgFlags::empty(), None)?;
             let datagrams = received.map(|datagram| (datagram.bytes, datagram.address.as_ref().and_then(address)));
             Ok(datagrams.collect::<Vec<_>>())
         };
-        let received = socket.async_io(Interest::READABLE, take).await?;
+        let received = socket.async_io(Interest::READABLE, receive_batch).await?;
 
         Ok(self
             .buffers
@@ -51,12 +51,12 @@ fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {
 /// Sends each datagram. One that the kernel rejects is skipped: its client is gone or will retry.
 pub async fn send(socket: &UdpSocket, mut datagrams: &[(Vec<u8>, SocketAddr)]) {
     while !datagrams.is_empty() {
-        let done = match socket.async_io(Interest::WRITABLE, || send_some(socket, datagrams)).await {
+        let consumed = match socket.async_io(Interest::WRITABLE, || send_some(socket, datagrams)).await {
             Ok(sent) => sent,
             Err(error) if error.kind() == ErrorKind::Interrupted => 0,
             Err(_) => 1,
         };
-        datagrams = &datagrams[done..];
+        datagrams = &datagrams[consumed..];
     }
 }
 

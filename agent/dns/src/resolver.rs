@@ -57,8 +57,8 @@ impl std::str::FromStr for Upstream {
     fn from_str(text: &str) -> Result<Upstream, InvalidUpstream> {
         let (domain, address) = text.split_once('=').unwrap_or((".", text));
         let address = upstream::parse_address(address);
-        let found = fqdn(domain).zip(address).map(|(domain, address)| Upstream { domain, address });
-        Ok(found.ok_or_else(|| {
+        let parsed = fqdn(domain).zip(address).map(|(domain, address)| Upstream { domain, address });
+        Ok(parsed.ok_or_else(|| {
             format!("invalid resolver {text:?}: use 192.0.2.1, 192.0.2.1:5353, fe80::1%eth0 or corp.example=192.0.2.1")
         })?)
     }
@@ -104,9 +104,10 @@ impl Resolver {
 
     /// Returns a response that needs no upstream query, if there is one.
     pub fn cached(self: &Arc<Self>, question: &Question) -> Option<Message> {
-        if let Some((at, failure)) = self.failures().iter_mut().find(|(_, failure)| failure.probe_name == question.name)
+        if let Some((index, failure)) =
+            self.failures().iter_mut().find(|(_, failure)| failure.probe_name == question.name)
         {
-            let address = self.upstreams[*at].address;
+            let address = self.upstreams[*index].address;
             let reason = "it forwards back to cluster DNS, creating a loop";
             failure.is_loop = true;
             failure.reason = Some(reason.into());
@@ -114,30 +115,30 @@ impl Resolver {
             return Some(Message::query());
         }
 
-        let (answer, expires_soon) = self.cache.lock().get(question, Instant::now())?;
-        if expires_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
+        let (answer, should_prefetch) = self.cache.lock().get(question, Instant::now())?;
+        if should_prefetch && let Ok(permit) = self.prefetches.clone().try_acquire_owned() {
             let resolver = self.clone();
             let question = question.clone();
-            tokio::spawn(async move { drop((resolver.fetch(question).await, turn)) });
+            tokio::spawn(async move { drop((resolver.fetch(question).await, permit)) });
         }
         Some(answer)
     }
 
     /// Tries the upstreams in order until one succeeds.
     pub async fn fetch(&self, question: Question) -> Option<Message> {
-        for at in self.order(&question.name) {
-            match upstream::query(self.upstreams[at].address, &message(&question)).await {
+        for index in self.order(&question.name) {
+            match upstream::query(self.upstreams[index].address, &message(&question)).await {
                 Ok(answer)
                     if matches!(answer.metadata.response_code, ResponseCode::ServFail | ResponseCode::Refused) =>
                 {
-                    self.record_failure(at, None);
+                    self.record_failure(index, None);
                 }
                 Ok(answer) => {
-                    self.failures().retain(|upstream, failure| *upstream != at || failure.is_loop);
+                    self.failures().retain(|upstream, failure| *upstream != index || failure.is_loop);
                     self.cache.lock().put(question, &answer, Instant::now());
                     return Some(answer);
                 }
-                Err(error) => self.record_failure(at, Some(error.to_string())),
+                Err(error) => self.record_failure(index, Some(error.to_string())),
             }
         }
         None
@@ -147,32 +148,34 @@ impl Resolver {
     pub fn upstream_errors(&self) -> Vec<String> {
         self.failures()
             .iter()
-            .filter_map(|(at, failure)| {
-                Some(format!("resolver {} is failing: {}", self.upstreams[*at].address, failure.reason.as_ref()?))
+            .filter_map(|(index, failure)| {
+                Some(format!("resolver {} is failing: {}", self.upstreams[*index].address, failure.reason.as_ref()?))
             })
             .collect()
     }
 
     fn order(&self, name: &Name) -> Vec<usize> {
-        let fit =
-            |at: &usize| Some(&self.upstreams[*at].domain).filter(|domain| domain.zone_of(name)).map(Name::num_labels);
+        let matching_labels = |index: &usize| {
+            Some(&self.upstreams[*index].domain).filter(|domain| domain.zone_of(name)).map(Name::num_labels)
+        };
         let indices = 0..self.upstreams.len();
         let failures = self.failures();
-        let longest = indices.clone().filter_map(|at| fit(&at)).max().unwrap_or(0);
-        let is_eligible =
-            |at: &usize| fit(at) == Some(longest) && failures.get(at).is_none_or(|failure| !failure.is_loop);
+        let longest_match = indices.clone().filter_map(|index| matching_labels(&index)).max().unwrap_or(0);
+        let is_eligible = |index: &usize| {
+            matching_labels(index) == Some(longest_match) && failures.get(index).is_none_or(|failure| !failure.is_loop)
+        };
 
         let mut order: Vec<_> = indices.filter(is_eligible).collect();
-        order.sort_by_key(|at| failures.get(at).is_some_and(|failure| failure.reason.is_some()));
+        order.sort_by_key(|index| failures.get(index).is_some_and(|failure| failure.reason.is_some()));
         order
     }
 
     /// Records a failure and sends a loop probe. Probing only after a failure means that an idle node sends no queries.
-    fn record_failure(&self, at: usize, reason: Option<String>) {
-        let Upstream { domain, address } = self.upstreams[at].clone();
+    fn record_failure(&self, index: usize, reason: Option<String>) {
+        let Upstream { domain, address } = self.upstreams[index].clone();
         let Ok(probe_name) = domain.prepend_label(format!("loop-{:016x}", rand::random::<u64>())) else { return };
         let mut failures = self.failures();
-        let failure = failures.entry(at).or_insert_with(|| {
+        let failure = failures.entry(index).or_insert_with(|| {
             let question = message(&Question::plain(&probe_name, RecordType::TXT));
             tokio::spawn(async move { upstream::query(address, &question).await });
             UpstreamFailure { since: Instant::now(), reason: None, probe_name, is_loop: false }

@@ -11,7 +11,7 @@ use crate::zone::Zone;
 const ENTRIES_MAX: usize = 2048;
 const BYTES_MAX: usize = 256;
 /// Length of the message ID. The bytes after it are identical in a repeated query.
-const ID: usize = 2;
+const ID_BYTES: usize = 2;
 
 /// Encoded responses for one zone snapshot, keyed by query bytes.
 #[derive(Default)]
@@ -23,12 +23,12 @@ pub struct ResponseCache {
 impl ResponseCache {
     /// Returns the cached response with this query's ID. Clears the cache if the zone has changed.
     pub fn answer(&mut self, zone: &Arc<Zone>, question: &[u8]) -> Option<&[u8]> {
-        if !self.zone.as_ref().is_some_and(|known| Arc::ptr_eq(known, zone)) {
+        if !self.zone.as_ref().is_some_and(|cached_zone| Arc::ptr_eq(cached_zone, zone)) {
             *self = ResponseCache { zone: Some(zone.clone()), answers: HashMap::new() };
         }
-        let (id, rest) = question.split_at_checked(ID)?;
+        let (id, rest) = question.split_at_checked(ID_BYTES)?;
         let answer = self.answers.get_mut(rest)?;
-        answer.get_mut(..ID)?.copy_from_slice(id);
+        answer.get_mut(..ID_BYTES)?.copy_from_slice(id);
         Some(answer)
     }
 
@@ -40,7 +40,7 @@ impl ResponseCache {
         }
         if answer.answers.len() <= 1
             && question.len().max(bytes.len()) <= BYTES_MAX
-            && let Some(rest) = question.get(ID..)
+            && let Some(rest) = question.get(ID_BYTES..)
         {
             self.answers.insert(rest.into(), bytes.into());
         }

@@ -42,12 +42,18 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Transport {
+    Udp,
+    Tcp,
+}
+
 struct Shared {
     zone: watch::Receiver<Arc<Zone>>,
     resolver: watch::Receiver<Arc<Resolver>>,
     /// Every task holds this struct, so the channel closes when the last one has finished.
     draining: watch::Receiver<bool>,
-    turn: AtomicUsize,
+    rotation: AtomicUsize,
     forwards: Arc<Semaphore>,
     connections: Arc<Semaphore>,
     forward_limiter: Limiter,
@@ -84,7 +90,7 @@ impl Server {
             zone,
             resolver: resolver.subscribe(),
             draining: draining.subscribe(),
-            turn: AtomicUsize::new(0),
+            rotation: AtomicUsize::new(0),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             forward_limiter: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_PER_CLIENT_MAX),
@@ -135,23 +141,25 @@ impl Server {
 
 /// Binds UDP and TCP on one address. With port 0, both get the same ephemeral port.
 async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
-    let mut tries = if address.port() == 0 { ANY_PORT_TRIES } else { 1 };
+    let mut attempts_left = if address.port() == 0 { ANY_PORT_TRIES } else { 1 };
     loop {
-        tries -= 1;
+        attempts_left -= 1;
         let udp =
             UdpSocket::bind(address).await.with_context(|| format!("listen for DNS queries on {address} (UDP)"))?;
-        let chosen = udp.local_addr().context("find the DNS server's address")?;
-        match TcpListener::bind(chosen).await {
+        let bound_address = udp.local_addr().context("find the DNS server's address")?;
+        match TcpListener::bind(bound_address).await {
             Ok(tcp) => return Ok((udp, tcp)),
             // A port that is free for UDP may be in use for TCP.
-            Err(error) if tries > 0 && error.kind() == ErrorKind::AddrInUse => {}
-            Err(error) => return Err(error).with_context(|| format!("listen for DNS queries on {chosen} (TCP)")),
+            Err(error) if attempts_left > 0 && error.kind() == ErrorKind::AddrInUse => {}
+            Err(error) => {
+                return Err(error).with_context(|| format!("listen for DNS queries on {bound_address} (TCP)"));
+            }
         }
     }
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
-    let mut inbox = RecvBatch::default();
+    let mut batch = RecvBatch::default();
     let mut response_cache = ResponseCache::default();
     let mut answers = Vec::new();
     let mut drain = pin!(shared.drain_started());
@@ -159,7 +167,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
         let received = tokio::select! {
             biased;
             () = &mut drain => return Ok(()),
-            received = inbox.receive(&socket) => received,
+            received = batch.receive(&socket) => received,
         };
 
         let questions = match received {
@@ -190,7 +198,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) -> TaskResult {
                     let shared = shared.clone();
                     let question = question.to_vec();
                     tokio::spawn(async move {
-                        if let Some(bytes) = shared.finish(reply, &question, from.ip(), false).await {
+                        if let Some(bytes) = shared.finish(reply, &question, from.ip(), Transport::Udp).await {
                             let _ = socket.send_to(&bytes, from).await;
                         }
                     });
@@ -214,11 +222,11 @@ async fn serve_tcp(listener: Arc<TcpListener>, shared: Arc<Shared>) -> TaskResul
         match accepted {
             Ok((stream, from)) => {
                 // Close the connection immediately if the client is at its limit.
-                let Some(share) = shared.connection_limiter.try_acquire(from.ip()) else { continue };
+                let Some(client_permit) = shared.connection_limiter.try_acquire(from.ip()) else { continue };
                 let shared = shared.clone();
                 tokio::spawn(async move {
                     serve_connection(stream, from.ip(), &shared).await;
-                    drop((permit, share));
+                    drop((permit, client_permit));
                 });
             }
             Err(error) => {
@@ -234,7 +242,7 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, shared: &Shared) 
         let bytes = match shared.decide(&shared.zone(), &question) {
             Reply::Ignore => return,
             Reply::Answer(message) => answer::encode(&message, None),
-            reply => shared.finish(reply, &question, from, true).await,
+            reply => shared.finish(reply, &question, from, Transport::Tcp).await,
         };
         let Some(bytes) = bytes else { return };
         if !matches!(timeout(IDLE_TIMEOUT, upstream::write_framed(&mut stream, &bytes)).await, Ok(Ok(()))) {
@@ -245,7 +253,7 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, shared: &Shared) 
 
 impl Shared {
     async fn drain_started(&self) {
-        drop(self.draining.clone().wait_for(|is| *is).await);
+        drop(self.draining.clone().wait_for(|is_draining| *is_draining).await);
     }
 
     fn zone(&self) -> Arc<Zone> {
@@ -253,52 +261,51 @@ impl Shared {
     }
 
     fn decide(&self, zone: &Zone, question: &[u8]) -> Reply {
-        answer::answer(zone, question, self.turn.fetch_add(1, Ordering::Relaxed))
+        answer::answer(zone, question, self.rotation.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Completes a reply that needs an upstream query.
-    async fn finish(&self, reply: Reply, question: &[u8], from: IpAddr, tcp: bool) -> Option<Vec<u8>> {
-        let most = (!tcp).then(|| answer::udp_bytes(question));
+    async fn finish(&self, reply: Reply, question: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
+        let max_bytes = (transport == Transport::Udp).then(|| answer::udp_bytes(question));
         let request = Message::from_vec(question).ok()?;
         let wants_dnssec = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
 
-        let (mut reply, wanted) = match (reply, request.queries.first()?) {
+        let (mut reply, upstream_question) = match (reply, request.queries.first()?) {
             (Reply::Forward, query) => {
                 let mut reply = answer::reply_to(&request);
                 // This depends on the client, so it must bypass the response cache.
                 let zone = self.zone();
                 if let Some(records) = zone.find_in_project(from, query.name(), query.query_type()) {
-                    answer::add(&zone, &mut reply, query.name(), records, self.turn.load(Ordering::Relaxed));
-                    return answer::encode(&reply, most);
+                    answer::add(&zone, &mut reply, query.name(), records, self.rotation.load(Ordering::Relaxed));
+                    return answer::encode(&reply, max_bytes);
                 }
                 (reply, Question::plain(query.name(), query.query_type()))
             }
             // Resolve an external CNAME target here, because the pods' stub resolvers do not follow it.
             (Reply::Chase { so_far, target, kind }, _) => (*so_far, Question::plain(&target, kind)),
-            (Reply::Answer(message), _) => return answer::encode(&message, most),
+            (Reply::Answer(message), _) => return answer::encode(&message, max_bytes),
             (Reply::Ignore, _) => return None,
         };
 
-        let Some(found) = self
-            .find(Question { signed: wants_dnssec, unchecked: request.metadata.checking_disabled, ..wanted }, from)
-            .await
-        else {
-            return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
+        let upstream_question =
+            Question { signed: wants_dnssec, unchecked: request.metadata.checking_disabled, ..upstream_question };
+        let Some(response) = self.find(upstream_question, from).await else {
+            return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, max_bytes);
         };
 
-        reply.metadata.response_code = found.metadata.response_code;
+        reply.metadata.response_code = response.metadata.response_code;
         // RFC 6840, 5.8. CNAMEs from the cluster zone are unsigned.
-        reply.metadata.authentic_data = found.metadata.authentic_data
+        reply.metadata.authentic_data = response.metadata.authentic_data
             && (wants_dnssec || request.metadata.authentic_data)
             && reply.answers.is_empty();
-        reply.add_answers(found.answers).add_authorities(found.authorities).add_additionals(found.additionals);
-        answer::encode(&reply, most)
+        reply.add_answers(response.answers).add_authorities(response.authorities).add_additionals(response.additionals);
+        answer::encode(&reply, max_bytes)
     }
 
     async fn find(&self, question: Question, from: IpAddr) -> Option<Message> {
         let resolver = self.resolver.borrow().clone();
-        if let Some(known) = resolver.cached(&question) {
-            return Some(known);
+        if let Some(cached) = resolver.cached(&question) {
+            return Some(cached);
         }
         let _permits = (self.forward_limiter.try_acquire(from)?, self.forwards.try_acquire().ok()?);
         resolver.fetch(question).await

@@ -66,7 +66,7 @@ impl ServiceNames {
         names.ports =
             ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port)).collect();
 
-        let read = |slice: &Arc<EndpointSlice>| {
+        let convert_slice = |slice: &Arc<EndpointSlice>| {
             let ports = slice.ports.iter().flatten();
             let ports = ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port?));
             let named =
@@ -80,7 +80,7 @@ impl ServiceNames {
             Slice { ports: ports.collect(), endpoints: endpoints.collect(), withdrawn: withdrawn.collect() }
         };
 
-        let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(read);
+        let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(convert_slice);
         names.slices = slices.filter(|slice| !slice.endpoints.is_empty()).collect();
         names
     }
@@ -105,31 +105,35 @@ impl ServiceNames {
 
     /// The records of one type, or the CNAME, for a name below the Service's (empty for the Service itself). `None` if
     /// the name does not exist.
-    pub fn get(&self, beneath: &str, kind: RecordType) -> Option<Vec<RData>> {
+    pub fn get(&self, subdomain: &str, kind: RecordType) -> Option<Vec<RData>> {
         if let Some(target) = &self.alias {
-            return beneath.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
+            return subdomain.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
         }
-        let is_requested = |wanted: RecordType| kind == wanted || kind == RecordType::ANY;
+        let is_requested = |record_type: RecordType| kind == record_type || kind == RecordType::ANY;
 
-        if beneath.starts_with('_') {
-            let is_it = |port: &Port| port.label.as_deref() == Some(beneath);
-            let is_above =
-                |port: &Port| port.label.as_ref().is_some_and(|label| label.rsplit('.').next() == Some(beneath));
-            let of_slices = self.slices.iter().flat_map(|slice| &slice.ports);
-            let mut offered =
-                self.ports.iter().filter(|_| !self.is_headless()).chain(of_slices.filter(|_| self.is_headless()));
-            let exists = offered.any(|port| is_it(port) || is_above(port));
-            return exists.then(|| if is_requested(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
+        if subdomain.starts_with('_') {
+            let is_exact_match = |port: &Port| port.label.as_deref() == Some(subdomain);
+            let is_protocol_match =
+                |port: &Port| port.label.as_ref().is_some_and(|label| label.rsplit('.').next() == Some(subdomain));
+            let slice_ports = self.slices.iter().flat_map(|slice| &slice.ports);
+            let mut ports =
+                self.ports.iter().filter(|_| !self.is_headless()).chain(slice_ports.filter(|_| self.is_headless()));
+            let exists = ports.any(|port| is_exact_match(port) || is_protocol_match(port));
+            return exists
+                .then(|| if is_requested(RecordType::SRV) { self.srv("", is_exact_match) } else { Vec::new() });
         }
 
-        let addresses: BTreeSet<IpAddr> = if beneath.is_empty() && !self.is_headless() {
+        let addresses: BTreeSet<IpAddr> = if subdomain.is_empty() && !self.is_headless() {
             self.cluster_ips.clone()
         } else {
-            self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect()
+            self.slices.iter().flat_map(|slice| slice.named(subdomain)).map(|(ip, _)| *ip).collect()
         };
-        addresses.first()?;
+        if addresses.is_empty() {
+            return None;
+        }
+
         let records = addresses.into_iter().map(RData::from).filter(|record| is_requested(record.record_type()));
-        let srv = if is_requested(RecordType::SRV) { self.srv(beneath, |_| true) } else { Vec::new() };
+        let srv = if is_requested(RecordType::SRV) { self.srv(subdomain, |_| true) } else { Vec::new() };
         Some(records.take(RECORDS_MAX).chain(srv).collect())
     }
 
@@ -153,7 +157,7 @@ impl ServiceNames {
         if self.cluster_ips.contains(&ip) {
             return Some((fqdn(&self.service_name)?, false));
         }
-        let endpoint = self.slices.iter().flat_map(|slice| &slice.endpoints).find(|(at, _)| *at == ip)?;
+        let endpoint = self.slices.iter().flat_map(|slice| &slice.endpoints).find(|(address, _)| *address == ip)?;
         Some((fqdn(&self.name_of(endpoint))?, endpoint.1.is_none() && !self.is_headless()))
     }
 
@@ -166,10 +170,10 @@ impl ServiceNames {
     }
 
     /// The SRV records for some ports of one endpoint, or with an empty `label` of the Service.
-    fn srv(&self, label: &str, is_wanted: impl Fn(&Port) -> bool) -> Vec<RData> {
+    fn srv(&self, label: &str, is_selected: impl Fn(&Port) -> bool) -> Vec<RData> {
         let record = |(target, port): (String, u16)| Some(RData::SRV(SRV::new(0, 100, port, fqdn(&target)?)));
         let numbers = |ports: &[Port]| -> BTreeSet<u16> {
-            ports.iter().filter(|port| is_wanted(port)).map(|port| port.number).collect()
+            ports.iter().filter(|port| is_selected(port)).map(|port| port.number).collect()
         };
 
         if label.is_empty() && !self.is_headless() {
@@ -184,8 +188,8 @@ impl ServiceNames {
             let targets =
                 slice.named(label).flat_map(|endpoint| ports.iter().map(move |port| (self.name_of(endpoint), *port)));
             // A dual-stack pod is in two slices.
-            let new = targets.take(RECORDS_MAX - records.len()).filter(|target| seen.insert(target.clone()));
-            records.extend(new.filter_map(record));
+            let unique_targets = targets.take(RECORDS_MAX - records.len()).filter(|target| seen.insert(target.clone()));
+            records.extend(unique_targets.filter_map(record));
         }
         records
     }
@@ -195,11 +199,11 @@ impl Slice {
     /// The endpoints with this hostname or dashed address; all for an empty label.
     fn named<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a (IpAddr, Option<Box<str>>)> {
         let address = undashed(label);
-        let has_it = move |(ip, hostname): &&(IpAddr, Option<Box<str>>)| {
+        let matches_label = move |(ip, hostname): &&(IpAddr, Option<Box<str>>)| {
             hostname.as_deref() == Some(label) || address == Some(*ip)
         };
         self.endpoints.iter().filter(move |endpoint| {
-            if label.is_empty() { !self.withdrawn.contains(&endpoint.0) } else { has_it(endpoint) }
+            if label.is_empty() { !self.withdrawn.contains(&endpoint.0) } else { matches_label(endpoint) }
         })
     }
 }
@@ -224,8 +228,10 @@ fn is_published(endpoint: &Endpoint) -> bool {
 
 /// Whether the endpoint is a Ready pod on a suspected node. It gets no traffic, but its peers must still resolve it.
 fn keeps_name(endpoint: &Endpoint) -> bool {
-    let is_serving =
-        endpoint.conditions.as_ref().is_some_and(|is| is.serving == Some(true) && is.terminating == Some(false));
+    let is_serving = endpoint
+        .conditions
+        .as_ref()
+        .is_some_and(|conditions| conditions.serving == Some(true) && conditions.terminating == Some(false));
     is_serving && !is_published(endpoint) && endpoint.hostname.is_some()
 }
 

@@ -28,25 +28,25 @@ pub fn host_upstreams(own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
 /// systemd-resolved's stub is replaced by the resolvers behind it: a node of `skiff up` has a namespace of its own,
 /// where the stub does not listen.
 fn choose(configured: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let mut chosen: Vec<_> = configured.iter().copied().filter(|address| *address != STUB).collect();
-    if chosen.is_empty() {
-        chosen = behind_stub();
+    let mut upstreams: Vec<_> = configured.iter().copied().filter(|address| *address != STUB).collect();
+    if upstreams.is_empty() {
+        upstreams = behind_stub();
     }
-    if chosen.is_empty() { configured } else { chosen }
+    if upstreams.is_empty() { configured } else { upstreams }
 }
 
 /// The usable `nameserver` lines of a resolv.conf(5).
 fn nameservers(text: &str, own_ip: Option<IpAddr>) -> Vec<SocketAddr> {
-    let mut found = Vec::new();
+    let mut addresses = Vec::new();
     for line in text.lines() {
-        let mut words = line.split(['#', ';']).next().unwrap_or_default().split_ascii_whitespace();
-        let (Some("nameserver"), Some(address)) = (words.next(), words.next()) else { continue };
+        let mut fields = line.split(['#', ';']).next().unwrap_or_default().split_ascii_whitespace();
+        let (Some("nameserver"), Some(address)) = (fields.next(), fields.next()) else { continue };
         let Some(address) = parse_address(address) else { continue };
-        if !address.ip().is_unspecified() && Some(address.ip()) != own_ip && !found.contains(&address) {
-            found.push(address);
+        if !address.ip().is_unspecified() && Some(address.ip()) != own_ip && !addresses.contains(&address) {
+            addresses.push(address);
         }
     }
-    found
+    addresses
 }
 
 /// Parses `ADDRESS[:PORT]`. An IPv6 address may have a zone, the name or index of an interface (RFC 4007, section 11).

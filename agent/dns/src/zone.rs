@@ -99,12 +99,12 @@ impl Zone {
         let addresses = |names: Option<&ServiceNames>| -> BTreeSet<_> {
             names.into_iter().flat_map(ServiceNames::addresses).collect()
         };
-        let before = addresses(self.services.remove(&*key).as_deref());
-        let now = addresses(names.as_ref());
-        for ip in before.difference(&now) {
+        let old_addresses = addresses(self.services.remove(&*key).as_deref());
+        let new_addresses = addresses(names.as_ref());
+        for ip in old_addresses.difference(&new_addresses) {
             self.by_address.remove(&(*ip, key.clone()));
         }
-        for ip in now.difference(&before) {
+        for ip in new_addresses.difference(&old_addresses) {
             self.by_address.insert((*ip, key.clone()));
         }
 
@@ -132,8 +132,8 @@ impl Zone {
     pub fn find(&self, name: &Name, kind: RecordType) -> Lookup {
         let mut targets: Vec<Name> = Vec::new();
         loop {
-            let found = self.find_once(targets.last().unwrap_or(name), kind);
-            let records = match found {
+            let lookup = self.find_once(targets.last().unwrap_or(name), kind);
+            let records = match lookup {
                 Lookup::Alias { targets: next, .. } => {
                     targets.extend(next);
                     if targets.len() > ALIASES_MAX {
@@ -141,7 +141,7 @@ impl Zone {
                     }
                     continue;
                 }
-                found if targets.is_empty() => return found,
+                lookup if targets.is_empty() => return lookup,
                 Lookup::Records(records) => Some(records),
                 Lookup::NoData | Lookup::NoName => Some(Vec::new()),
                 Lookup::OutOfZone | Lookup::Loop => None,
@@ -154,8 +154,8 @@ impl Zone {
     fn find_once(&self, name: &Name, kind: RecordType) -> Lookup {
         let name = name.to_lowercase().to_ascii();
         let name = name.trim_end_matches('.');
-        if let Some(searched) = self.strip_domain(name).and_then(|relative| relative.strip_suffix(".search")) {
-            return self.expand_search(searched, kind);
+        if let Some(search_name) = self.strip_domain(name).and_then(|relative| relative.strip_suffix(".search")) {
+            return self.expand_search(search_name, kind);
         }
 
         let Some(records) = self.records(name, kind) else {
@@ -167,35 +167,35 @@ impl Zone {
             return Lookup::Alias { targets: vec![target.clone()], records: None };
         }
 
-        let picked: Vec<RData> =
+        let matching: Vec<RData> =
             records.into_iter().filter(|record| kind == RecordType::ANY || record.record_type() == kind).collect();
-        if picked.is_empty() { Lookup::NoData } else { Lookup::Records(picked) }
+        if matching.is_empty() { Lookup::NoData } else { Lookup::Records(matching) }
     }
 
     /// Resolves `NAME.NAMESPACE.search` as a pod in that namespace would with its search list: the first candidate with
     /// records of this type, or else NAME itself unless it is a cluster name or a single label.
-    fn expand_search(&self, searched: &str, kind: RecordType) -> Lookup {
-        let Some((name, namespace)) = searched.rsplit_once('.') else { return Lookup::NoData };
+    fn expand_search(&self, search_name: &str, kind: RecordType) -> Lookup {
+        let Some((name, namespace)) = search_name.rsplit_once('.') else { return Lookup::NoData };
         let alias = |target| Lookup::Alias { targets: vec![target], records: None };
         let domain = &self.domain;
-        let mut otherwise = Lookup::NoName;
+        let mut fallback = Lookup::NoName;
 
-        for full in [
+        for candidate in [
             format!("{name}.{namespace}.svc.{domain}"),
             format!("{name}.svc.{domain}"),
             format!("{name}.{domain}"),
             name.to_owned(),
         ] {
-            let is_searched = self.strip_domain(&full).is_some_and(|relative| relative.ends_with(".search"));
-            let Some(full) = fqdn(&full).filter(|_| !is_searched) else { continue };
-            match self.find_once(&full, kind) {
-                Lookup::Records(_) | Lookup::Alias { .. } => return alias(full),
-                Lookup::NoData => otherwise = Lookup::NoData,
-                Lookup::OutOfZone if otherwise == Lookup::NoName && name.contains('.') => return alias(full),
+            let is_search_name = self.strip_domain(&candidate).is_some_and(|relative| relative.ends_with(".search"));
+            let Some(candidate) = fqdn(&candidate).filter(|_| !is_search_name) else { continue };
+            match self.find_once(&candidate, kind) {
+                Lookup::Records(_) | Lookup::Alias { .. } => return alias(candidate),
+                Lookup::NoData => fallback = Lookup::NoData,
+                Lookup::OutOfZone if fallback == Lookup::NoName && name.contains('.') => return alias(candidate),
                 Lookup::OutOfZone | Lookup::NoName | Lookup::Loop => {}
             }
         }
-        otherwise
+        fallback
     }
 
     /// The records of a name, including at least those of this type. `None` if the name does not exist. An empty
@@ -218,12 +218,12 @@ impl Zone {
             return self.has_namespace(relative).then(Vec::new);
         };
 
-        let (beneath, service) = rest.rsplit_once('.').unwrap_or(("", rest));
-        let shared = || {
-            let name = beneath.is_empty().then(|| service.replace('_', "-"))?;
+        let (subdomain, service) = rest.rsplit_once('.').unwrap_or(("", rest));
+        let shared_service = || {
+            let name = subdomain.is_empty().then(|| service.replace('_', "-"))?;
             self.networks.owners(namespace, &name).find_map(|owner| self.service(owner, &name))
         };
-        self.service(namespace, service).or_else(shared)?.get(beneath, kind)
+        self.service(namespace, service).or_else(shared_service)?.get(subdomain, kind)
     }
 
     /// Looks up a single label for a pod of a Compose project. Docker's resolver does so without a search list.
@@ -246,15 +246,16 @@ impl Zone {
 
     fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceNames>> {
         // Compose services often have underscores in their names, which a Service cannot have.
-        let known = self.services.get(&(namespace.to_owned(), name.replace('_', "-")));
+        let service = self.services.get(&(namespace.to_owned(), name.replace('_', "-")));
         let dns = self.dns.as_ref().filter(|_| (namespace, name) == DNS_SERVICE).map(|(_, names)| names);
-        known.or(dns)
+        service.or(dns)
     }
 
     /// Whether the namespace has any records.
     fn has_namespace(&self, namespace: &str) -> bool {
         let first = self.services.range((namespace.to_owned(), String::new())..).next();
-        first.is_some_and(|((found, _), _)| found == namespace) || (self.dns.is_some() && namespace == DNS_SERVICE.0)
+        first.is_some_and(|((first_namespace, _), _)| first_namespace == namespace)
+            || (self.dns.is_some() && namespace == DNS_SERVICE.0)
     }
 
     /// The PTR records for a reverse name.
@@ -279,8 +280,8 @@ impl Zone {
 
 /// Parses `d.c.b.a.in-addr.arpa`, or 32 reversed nibbles under `ip6.arpa` (RFC 3596, 2.5).
 fn parse_reverse_name(name: &str) -> Option<IpAddr> {
-    if let Some(backwards) = name.strip_suffix(".in-addr.arpa") {
-        return Some(IpAddr::V4(backwards.parse::<std::net::Ipv4Addr>().ok()?.to_bits().swap_bytes().into()));
+    if let Some(reversed) = name.strip_suffix(".in-addr.arpa") {
+        return Some(IpAddr::V4(reversed.parse::<std::net::Ipv4Addr>().ok()?.to_bits().swap_bytes().into()));
     }
     let mut digits = name.strip_suffix(".ip6.arpa").filter(|digits| digits.len() == 63)?.rsplit('.');
     let bits = digits
@@ -289,9 +290,9 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
 }
 
 /// Resolves `a-b-c-d.NAMESPACE.pod` to the address in its first label (specification, section 2.5).
-fn synthesize(strip_domain: &str, kind: RecordType) -> Lookup {
-    let Some(strip_domain) = strip_domain.strip_suffix(".pod") else { return Lookup::NoName };
-    match strip_domain.split_once('.') {
+fn synthesize(relative: &str, kind: RecordType) -> Lookup {
+    let Some(relative) = relative.strip_suffix(".pod") else { return Lookup::NoName };
+    match relative.split_once('.') {
         // `NAMESPACE.pod` is an empty non-terminal.
         None => Lookup::NoData,
         Some((dashed, namespace)) if !namespace.contains('.') => match undashed(dashed).map(RData::from) {
