@@ -34,6 +34,9 @@ const BACKEND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 keep-alive ping interval.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
+/// Stands in for the connector ID in the pool key of a pod that is reached without TLS.
+const PLAINTEXT_CONNECTOR_ID: u64 = 0;
+
 /// Maximum pods tried for one request or connection.
 pub const ATTEMPTS_MAX: usize = 3;
 
@@ -49,7 +52,7 @@ pub struct Pool {
 
 /// One port of a backend pod.
 pub struct PodEndpoint {
-    pub at: SocketAddr,
+    pub address: SocketAddr,
     pub outcomes: Outcomes,
     tls: Option<Arc<WithId<Connector>>>,
     /// Requests whose responses are not yet complete.
@@ -124,13 +127,13 @@ impl Drop for InFlightGuard {
 }
 
 /// Picks two untried endpoints, scanning from two offsets. Returns the same one twice if only one remains.
-fn pick_two(endpoints: &[SocketAddr], tried: &[SocketAddr], begin: [usize; 2]) -> Option<[SocketAddr; 2]> {
-    let from = |begin: usize, but: Option<SocketAddr>| {
-        let round = (0..endpoints.len()).map(|offset| endpoints[(begin + offset) % endpoints.len()]);
-        round.into_iter().find(|at| !tried.contains(at) && Some(*at) != but)
+fn pick_two(endpoints: &[SocketAddr], tried: &[SocketAddr], start: [usize; 2]) -> Option<[SocketAddr; 2]> {
+    let scan_from = |start: usize, excluded: Option<SocketAddr>| {
+        let rotated = (0..endpoints.len()).map(|offset| endpoints[(start + offset) % endpoints.len()]);
+        rotated.into_iter().find(|address| !tried.contains(address) && Some(*address) != excluded)
     };
-    let first = from(begin[0], None)?;
-    Some([first, from(begin[1], Some(first)).unwrap_or(first)])
+    let first = scan_from(start[0], None)?;
+    Some([first, scan_from(start[1], Some(first)).unwrap_or(first)])
 }
 
 impl Pool {
@@ -142,13 +145,14 @@ impl Pool {
         tried: &[SocketAddr],
         tls: BackendConnector<'_>,
     ) -> Option<Arc<PodEndpoint>> {
-        let begin = [rand::random_range(0..endpoints.len().max(1)), rand::random_range(0..endpoints.len().max(1))];
-        let picked = pick_two(endpoints, tried, begin)?;
+        let offsets = [rand::random_range(0..endpoints.len().max(1)), rand::random_range(0..endpoints.len().max(1))];
+        let picked = pick_two(endpoints, tried, offsets)?;
 
-        let connector_id = tls.map_or(0, |tls| tls.id);
+        let connector_id = tls.map_or(PLAINTEXT_CONNECTOR_ID, |tls| tls.id);
         let mut pods = self.pods.lock();
-        let mut pod =
-            |at| pods.entry((at, connector_id)).or_insert_with(|| Arc::new(PodEndpoint::new(at, tls))).clone();
+        let mut pod = |address| {
+            pods.entry((address, connector_id)).or_insert_with(|| Arc::new(PodEndpoint::new(address, tls))).clone()
+        };
         let first = pod(picked[0]);
         let second = (picked[1] != picked[0]).then(|| pod(picked[1]));
         drop(pods);
@@ -159,26 +163,26 @@ impl Pool {
     /// The pods whose latest requests have failed.
     pub fn failing(&self) -> Vec<(SocketAddr, Failures)> {
         let now = Instant::now();
-        self.pods.lock().values().filter_map(|pod| Some((pod.at, pod.outcomes.failures(now)?))).collect()
+        self.pods.lock().values().filter_map(|pod| Some((pod.address, pod.outcomes.failures(now)?))).collect()
     }
 
     /// Drops pods that are no longer backends, and expired idle connections. Requests in flight are unaffected.
-    pub fn prune(&self, wanted: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
-        let wanted: HashSet<_> = wanted.collect();
-        let connectors: HashSet<_> = connectors.chain([0]).collect();
-        self.pods.lock().retain(|(at, connector), pod| {
+    pub fn prune(&self, backends: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
+        let backends: HashSet<_> = backends.collect();
+        let connectors: HashSet<_> = connectors.chain([PLAINTEXT_CONNECTOR_ID]).collect();
+        self.pods.lock().retain(|(address, connector), pod| {
             for idle in pod.idle.iter() {
                 idle.prune();
             }
-            wanted.contains(at) && connectors.contains(connector)
+            backends.contains(address) && connectors.contains(connector)
         });
     }
 }
 
 impl PodEndpoint {
-    fn new(at: SocketAddr, tls: BackendConnector<'_>) -> PodEndpoint {
+    fn new(address: SocketAddr, tls: BackendConnector<'_>) -> PodEndpoint {
         PodEndpoint {
-            at,
+            address,
             outcomes: Outcomes::default(),
             tls: tls.cloned(),
             in_flight: AtomicUsize::new(0),
@@ -197,19 +201,17 @@ impl PodEndpoint {
     }
 
     async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
-        let stream = timeout(limit, TcpStream::connect(self.at)).await;
+        let stream = timeout(limit, TcpStream::connect(self.address)).await;
         let stream = stream.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
 
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        match timeout(BACKEND_HANDSHAKE_TIMEOUT, tls.value.connect(stream, protocol))
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
+        let handshake = timeout(BACKEND_HANDSHAKE_TIMEOUT, tls.value.connect(stream, protocol)).await;
+        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => {
                 // Logged because no resource status reports a certificate that violates the policy.
-                tracing::info!(pod = %self.at, %error, "TLS handshake with pod failed");
+                tracing::info!(pod = %self.address, %error, "TLS handshake with pod failed");
                 Err(error.to_string())
             }
         }
@@ -258,20 +260,20 @@ impl PodEndpoint {
             let mut connection = match pooled {
                 Some(pooled) => pooled,
                 None => {
-                    let new = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
-                    shared.lock().insert(new).clone()
+                    let sender = Box::pin(self.dial_http2(connect_timeout(request))).await.map_err(not_sent)?;
+                    shared.lock().insert(sender).clone()
                 }
             };
 
-            let mut sent = if request.body().is_repeatable() {
+            let mut outgoing = if request.body().is_repeatable() {
                 let body = request.body_mut().take();
                 with_head_of(request, body)
             } else {
                 std::mem::take(request)
             };
-            *sent.version_mut() = Version::HTTP_2;
+            *outgoing.version_mut() = Version::HTTP_2;
 
-            let mut error = match connection.try_send_request(sent).await {
+            let mut error = match connection.try_send_request(outgoing).await {
                 Ok(response) => return Ok(response.map(PodBody::Http2)),
                 Err(error) => error,
             };

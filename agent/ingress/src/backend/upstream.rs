@@ -35,21 +35,23 @@ impl Attempts {
         Attempts { tried: Vec::new(), excused: Vec::new(), may_repeat }
     }
 
-    pub fn next_pod(&self, pool: &Pool, to: &Upstream<'_>) -> Result<InFlightGuard, LocalReply> {
-        let is_preferred = to.preferred.is_some() && self.tried.is_empty();
-        let candidates = if is_preferred { to.preferred.as_slice() } else { &to.backend.endpoints };
-        pool.next(candidates, &self.tried, to.tls).map(InFlightGuard::new).ok_or_else(|| bad_gateway("no pod is left"))
+    pub fn next_pod(&self, pool: &Pool, upstream: &Upstream<'_>) -> Result<InFlightGuard, LocalReply> {
+        let is_preferred = upstream.preferred.is_some() && self.tried.is_empty();
+        let candidates = if is_preferred { upstream.preferred.as_slice() } else { &upstream.backend.endpoints };
+        pool.next(candidates, &self.tried, upstream.tls)
+            .map(InFlightGuard::new)
+            .ok_or_else(|| bad_gateway("no pod is left"))
     }
 
     /// Records a failure. The error is the response if it is final.
-    pub fn failed(&mut self, pod: &PodEndpoint, error: SendError, to: &Upstream<'_>) -> Result<(), LocalReply> {
+    pub fn failed(&mut self, pod: &PodEndpoint, error: SendError, upstream: &Upstream<'_>) -> Result<(), LocalReply> {
         if matches!(error, SendError::Stale { .. }) {
             // The others have been idle for longer.
             pod.idle().clear();
         }
 
-        if self.should_retry(pod.at, &error, to) {
-            tracing::debug!(pod = %pod.at, reason = error.into_reason(), "request to pod failed; retrying");
+        if self.should_retry(pod.address, &error, upstream) {
+            tracing::debug!(pod = %pod.address, reason = error.into_reason(), "request to pod failed; retrying");
             return Ok(());
         }
         Err(match error {
@@ -58,12 +60,12 @@ impl Attempts {
         })
     }
 
-    fn should_retry(&mut self, pod: SocketAddr, error: &SendError, to: &Upstream<'_>) -> bool {
-        let Retries { pods_max, after_error, after_timeout } = to.retries;
-        let pods = to.backend.endpoints.len();
+    fn should_retry(&mut self, pod: SocketAddr, error: &SendError, upstream: &Upstream<'_>) -> bool {
+        let Retries { pods_max, after_error, after_timeout } = upstream.retries;
+        let pod_count = upstream.backend.endpoints.len();
         let (is_allowed, is_excusable) = match error {
             SendError::NotSent { .. } => (after_error, false),
-            SendError::Lost { .. } => (after_error && self.may_repeat, pods == 1 && pods_max > 1),
+            SendError::Lost { .. } => (after_error && self.may_repeat, pod_count == 1 && pods_max > 1),
             SendError::Stale { .. } => (after_error && self.may_repeat, true),
             SendError::TimedOut(_) => (after_timeout && self.may_repeat, false),
             SendError::Invalid { .. } => (false, false),
@@ -74,7 +76,7 @@ impl Attempts {
         } else {
             self.tried.push(pod);
         }
-        is_allowed && self.tried.len() < pods_max.min(pods)
+        is_allowed && self.tried.len() < pods_max.min(pod_count)
     }
 }
 

@@ -62,14 +62,14 @@ fn forbidden() -> LocalReply {
 impl<'r> Check<'r> {
     pub async fn run(&self) -> Result<Grant, LocalReply> {
         let access = &self.annotated.behavior.access;
-        let is_in = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(self.request.client));
-        let is_allowed = access.allowed.iter().all(is_in) && !is_in(&access.denied);
+        let contains_client = |ranges: &Vec<Cidr>| ranges.iter().any(|range| range.contains(self.request.client));
+        let is_allowed = access.allowed.iter().all(contains_client) && !contains_client(&access.denied);
         if access.satisfy_any && is_allowed && !access.allowed.is_empty() {
             return Ok(Grant::default());
         }
 
-        let has_login = access.basic.is_some() || access.external.is_some();
-        if !(is_allowed || (access.satisfy_any && has_login)) {
+        let has_authentication = access.basic.is_some() || access.external.is_some();
+        if !(is_allowed || (access.satisfy_any && has_authentication)) {
             return Err(forbidden());
         }
 
@@ -108,7 +108,7 @@ impl<'r> Check<'r> {
     }
 
     async fn external(&self, auth: &ExternalAuth) -> Result<Grant, LocalReply> {
-        let failed = |reason: &str| {
+        let auth_error = |reason: &str| {
             tracing::info!(route = self.rule.action.source, reason, "external authentication failed");
             LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service of this route failed")
         };
@@ -116,7 +116,7 @@ impl<'r> Check<'r> {
         let path = self.request.url(&auth.url.path).parse::<PathAndQuery>().ok();
         let path = path.filter(|path| !has_dot_segments(path.path())).ok_or_else(|| bad_request("invalid path"))?;
         let response = tokio::time::timeout(AUTH_TIMEOUT, self.query(auth, path)).await;
-        let response = response.map_err(|_| failed("no response"))?.map_err(|reason| failed(&reason))?;
+        let response = response.map_err(|_| auth_error("no response"))?.map_err(|reason| auth_error(&reason))?;
 
         let values = |name: HeaderName| response.headers.get_all(name).into_iter().cloned();
         match response.status {
@@ -131,7 +131,7 @@ impl<'r> Check<'r> {
                 None => unauthorized().with(WWW_AUTHENTICATE, values(WWW_AUTHENTICATE)),
             }),
             StatusCode::FORBIDDEN => Err(forbidden()),
-            status => Err(failed(&format!("unexpected status {status}"))),
+            status => Err(auth_error(&format!("unexpected status {status}"))),
         }
     }
 
@@ -140,26 +140,28 @@ impl<'r> Check<'r> {
         let server = self.server(auth, path).await?;
 
         let mut tried = Vec::new();
-        let mut last = "auth-url leads to no usable address".to_owned();
+        let mut last_error = "auth-url leads to no usable address".to_owned();
         for _ in 0..ATTEMPTS_MAX {
             let Some(pod) = self.pool.next(&server.addresses, &tried, server.tls) else { break };
-            let _busy = InFlightGuard::new(pod.clone());
+            let _in_flight = InFlightGuard::new(pod.clone());
             let mut request = self.auth_request(auth, &server.path)?;
             match pod.send(&mut request, server.protocol).await {
                 Ok(response) => return Ok(response.into_parts().0),
-                Err(error) => last = error.into_reason(),
+                Err(error) => last_error = error.into_reason(),
             }
             // The only address gets another attempt, since it may just have closed an idle connection.
-            tried.extend(Some(pod.at).filter(|_| tried.len() + 1 < server.addresses.len()));
+            if tried.len() + 1 < server.addresses.len() {
+                tried.push(pod.address);
+            }
         }
 
-        Err(last)
+        Err(last_error)
     }
 
     async fn server(&self, auth: &ExternalAuth, path: PathAndQuery) -> Result<AuthServer<'r>, String> {
         let connector =
             |tls: Option<&BackendTls>| self.table.backend_connector(self.site, tls).ok_or("TLS cannot be set up");
-        let of_service = |target: &Target, tls, path| -> Result<_, String> {
+        let service_server = |target: &Target, tls, path| -> Result<_, String> {
             let backend = self.table.backend(target).ok_or_else(|| format!("Service {target} does not exist"))?;
             Ok(AuthServer { addresses: backend.endpoints.clone(), protocol: backend.protocol, tls, path })
         };
@@ -167,7 +169,7 @@ impl<'r> Check<'r> {
         let requested = self.request.target;
         let tls = self.annotated.auth_tls.as_ref();
         if let Some(target) = &self.annotated.auth_target {
-            return self.retain_permitted(of_service(target, connector(tls)?, path)?, Some(target));
+            return self.retain_permitted(service_server(target, connector(tls)?, path)?, Some(target));
         }
 
         let is_own_host = |host: &&String| **host == requested.host && matches!(auth.url.port, 80 | 443);
@@ -199,9 +201,10 @@ impl<'r> Check<'r> {
         let groups = path_groups(rule, &target, self.matcher).await.map_err(|reply| reply.message)?;
         let variables = Variables { target: &target, groups: &groups, ..self.request };
         let rewrite = rule.annotated.as_ref().and_then(|annotated| annotated.behavior.rewrite.as_ref());
-        let path =
-            rewrite.map_or(Ok(target.path.clone()), |to| variables.rewrite(to)).map_err(|reply| reply.message)?;
-        of_service(share.target.as_ref().ok_or(missing)?, connector(share.tls.as_ref())?, path)
+        let path = rewrite
+            .map_or(Ok(target.path.clone()), |template| variables.rewrite(template))
+            .map_err(|reply| reply.message)?;
+        service_server(share.target.as_ref().ok_or(missing)?, connector(share.tls.as_ref())?, path)
     }
 
     /// Removes the addresses that the Ingress's namespace may not reach. Fails with the reason if that leaves none.
@@ -211,10 +214,10 @@ impl<'r> Check<'r> {
         };
 
         let mut denial = None;
-        server.addresses.retain(|to| {
-            let verdict = filter.check(self.rule.namespace(), *to, service);
+        server.addresses.retain(|address| {
+            let verdict = filter.check(self.rule.namespace(), *address, service);
             verdict
-                .map_err(|reason| denial = Some(format!("auth-url leads to {to}, which is blocked: {reason}")))
+                .map_err(|reason| denial = Some(format!("auth-url leads to {address}, which is blocked: {reason}")))
                 .is_ok()
         });
         denial.filter(|_| server.addresses.is_empty()).map_or(Ok(server), Err)

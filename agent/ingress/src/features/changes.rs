@@ -38,8 +38,8 @@ impl<'t> Changes<'t> {
         let slot = behavior.limits.as_ref().map(admit).transpose()?;
 
         let mut grant = check.run().await?;
-        if let Some((code, to)) = &behavior.redirect {
-            return Err(request.redirect(*code, to));
+        if let Some((code, template)) = &behavior.redirect {
+            return Err(request.redirect(*code, template));
         }
 
         for (name, value) in &behavior.headers {
@@ -48,12 +48,12 @@ impl<'t> Changes<'t> {
             }
         }
 
-        let endpoints = |at: usize| {
+        let endpoints = |index: usize| {
             let backend =
-                check.rule.action.shares.get(at).and_then(|share| check.table.backend(share.target.as_ref()?));
+                check.rule.action.shares.get(index).and_then(|share| check.table.backend(share.target.as_ref()?));
             backend.map_or(&[][..], |backend| &backend.endpoints)
         };
-        let is_ready = |at| !endpoints(at).is_empty();
+        let is_ready = |index| !endpoints(index).is_empty();
         let by_pattern =
             check.annotated.canary_by_pattern(request.headers, is_ready, check.rule.namespace(), check.matcher).await?;
         let backend = check.annotated.backend(request.headers, by_pattern, endpoints);
@@ -62,7 +62,7 @@ impl<'t> Changes<'t> {
             None => behavior.hash_by.as_ref().and_then(|key| hashed_pod(&request.text(key), endpoints(backend))),
         };
 
-        let path = behavior.rewrite.as_ref().map(|to| request.rewrite(to)).transpose()?;
+        let path = behavior.rewrite.as_ref().map(|template| request.rewrite(template)).transpose()?;
         Ok(Changes { behavior, backend, pod, slot, path, grant, is_https: request.scheme == "https" })
     }
 
@@ -90,11 +90,13 @@ impl<'t> Changes<'t> {
 
     /// `pod` is the one that responded, and `path` that of the rule.
     pub fn edit_response<B>(&self, response: &mut Response<B>, pod: SocketAddr, path: &str) {
-        let is_new_session = self.behavior.affinity.as_ref().filter(|_| self.pod != Some(pod));
-        let session = is_new_session.and_then(|affinity| session_cookie(affinity, &pod, path, self.is_https));
-        let is_always = self.behavior.access.external.as_ref().is_some_and(|external| external.always_set_cookie);
-        let renewed = if is_always || response.status().as_u16() < 400 { &self.grant.cookies[..] } else { &[] };
-        for cookie in session.iter().chain(renewed) {
+        let new_session_affinity = self.behavior.affinity.as_ref().filter(|_| self.pod != Some(pod));
+        let session = new_session_affinity.and_then(|affinity| session_cookie(affinity, &pod, path, self.is_https));
+        let should_always_set =
+            self.behavior.access.external.as_ref().is_some_and(|external| external.always_set_cookie);
+        let auth_cookies =
+            if should_always_set || response.status().as_u16() < 400 { &self.grant.cookies[..] } else { &[] };
+        for cookie in session.iter().chain(auth_cookies) {
             response.headers_mut().append(SET_COOKIE, cookie.clone());
         }
     }

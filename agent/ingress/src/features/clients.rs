@@ -35,26 +35,26 @@ pub struct IngressState {
     clients: Mutex<HashMap<IpAddr, Client>>,
     /// Digests of a hash with its password, so a changed Secret takes effect at once.
     verified: Mutex<HashSet<Vec<u8>>>,
-    turns: Turns,
+    limiters: NamespaceLimiters,
     resolved: Arc<tokio::sync::Mutex<Option<Resolved>>>,
 }
 
 /// Shared by a namespace, which therefore cannot occupy all blocking threads.
 #[derive(Clone)]
-struct Turns {
+struct NamespaceLimiters {
     hashing: Arc<tokio::sync::Mutex<()>>,
     lookups: Arc<Semaphore>,
 }
 
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns { hashing: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+impl Default for NamespaceLimiters {
+    fn default() -> NamespaceLimiters {
+        NamespaceLimiters { hashing: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 }
 
 struct Resolved {
     name: (String, u16),
-    at: Instant,
+    resolved_at: Instant,
     addresses: Vec<SocketAddr>,
 }
 
@@ -66,11 +66,14 @@ struct Client {
 
 impl IngressStates {
     pub fn get(&self, source: &str) -> Arc<IngressState> {
-        let mut clients = self.0.lock();
-        clients.get(source).cloned().unwrap_or_else(|| {
-            let sibling = clients.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
-            let turns = sibling.map(|(_, state)| state.turns.clone()).unwrap_or_default();
-            clients.entry(source.into()).or_insert(Arc::new(IngressState { turns, ..IngressState::default() })).clone()
+        let mut states = self.0.lock();
+        states.get(source).cloned().unwrap_or_else(|| {
+            let sibling = states.iter().find(|(other, _)| other.split('/').next() == source.split('/').next());
+            let limiters = sibling.map(|(_, state)| state.limiters.clone()).unwrap_or_default();
+            states
+                .entry(source.into())
+                .or_insert(Arc::new(IngressState { limiters, ..IngressState::default() }))
+                .clone()
         })
     }
 
@@ -96,7 +99,7 @@ impl IngressState {
             let mut times: Vec<_> = clients.values().map(|client| client.paid_at[0].max(client.paid_at[1])).collect();
             let median = *times.select_nth_unstable(CLIENTS_MAX / 2).1;
             clients.retain(|_, client| {
-                Arc::strong_count(&client.requests) > 1 || client.paid_at.iter().any(|at| *at > median)
+                Arc::strong_count(&client.requests) > 1 || client.paid_at.iter().any(|deadline| *deadline > median)
             });
         }
 
@@ -106,11 +109,13 @@ impl IngressState {
         }
 
         let mut paid_at = client.paid_at;
-        for (at, (interval, burst)) in paid_at.iter_mut().zip(limits.rates).filter_map(|(at, rate)| Some((at, rate?))) {
-            if at.saturating_duration_since(now) > interval.saturating_mul(burst) {
+        for (deadline, (interval, burst)) in
+            paid_at.iter_mut().zip(limits.rates).filter_map(|(deadline, rate)| Some((deadline, rate?)))
+        {
+            if deadline.saturating_duration_since(now) > interval.saturating_mul(burst) {
                 return None;
             }
-            *at = now.max(*at) + interval;
+            *deadline = now.max(*deadline) + interval;
         }
 
         client.paid_at = paid_at;
@@ -124,17 +129,17 @@ impl IngressState {
             return true;
         }
 
-        let turn = self.turns.hashing.clone().lock_owned().await;
+        let namespace_guard = self.limiters.hashing.clone().lock_owned().await;
         // A browser sends its first requests in parallel.
         if self.verified.lock().contains(&key) {
             return true;
         }
 
         // The task holds both, because it continues if the client disconnects.
-        let held = (turn, HASHING.acquire().await);
+        let permits = (namespace_guard, HASHING.acquire().await);
         let hash = hash.to_owned();
-        let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), held)).await;
-        let Ok((true, _held)) = outcome else { return false };
+        let outcome = tokio::task::spawn_blocking(move || (passwords::verify(&hash, &password), permits)).await;
+        let Ok((true, _permits)) = outcome else { return false };
 
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
@@ -150,19 +155,19 @@ impl IngressState {
         let name = (host.to_owned(), port);
         let is_fresh = |resolved: &&Resolved| {
             let lifetime = if resolved.addresses.is_empty() { Duration::from_secs(1) } else { ADDRESS_LIFETIME };
-            resolved.name == name && resolved.at.elapsed() < lifetime
+            resolved.name == name && resolved.resolved_at.elapsed() < lifetime
         };
-        if let Some(known) = cached.as_ref().filter(is_fresh) {
-            return known.addresses.clone();
+        if let Some(entry) = cached.as_ref().filter(is_fresh) {
+            return entry.addresses.clone();
         }
 
-        let lookups = self.turns.lookups.clone();
+        let lookups = self.limiters.lookups.clone();
         // The task holds the lock, so an Ingress has one lookup at a time.
         let lookup = tokio::spawn(async move {
-            let _turn = lookups.acquire().await;
-            let found = tokio::net::lookup_host((name.0.trim_matches(['[', ']']), port)).await.into_iter().flatten();
-            let addresses: Vec<_> = found.collect();
-            cached.insert(Resolved { name: name.clone(), at: Instant::now(), addresses }).addresses.clone()
+            let _permit = lookups.acquire().await;
+            let results = tokio::net::lookup_host((name.0.trim_matches(['[', ']']), port)).await.into_iter().flatten();
+            let addresses: Vec<_> = results.collect();
+            cached.insert(Resolved { name: name.clone(), resolved_at: Instant::now(), addresses }).addresses.clone()
         });
         lookup.await.unwrap_or_default()
     }

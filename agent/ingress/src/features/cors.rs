@@ -19,7 +19,7 @@ pub struct CorsRequest {
     method: Option<HeaderValue>,
     headers: Option<HeaderValue>,
     /// The origin is already checked, and every response lists the allowed methods and headers.
-    is_of_ingress: bool,
+    is_for_ingress: bool,
 }
 
 impl CorsRequest {
@@ -28,7 +28,7 @@ impl CorsRequest {
         let origin = header(ORIGIN);
         let may_be_preflight = origin.is_some() && request.method() == Method::OPTIONS;
         let method = header(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| may_be_preflight);
-        CorsRequest { origin, method, headers: header(ACCESS_CONTROL_REQUEST_HEADERS), is_of_ingress: false }
+        CorsRequest { origin, method, headers: header(ACCESS_CONTROL_REQUEST_HEADERS), is_for_ingress: false }
     }
 
     /// For an Ingress, every `OPTIONS` request is a preflight, and a wildcard stands for one label.
@@ -36,17 +36,18 @@ impl CorsRequest {
         let requested = CorsRequest::from_request(request);
         let wildcard = HeaderValue::from_static("*");
         let is_listed = |origin: &str| {
-            let labels = |text: &str| text.matches('.').count();
-            let fits =
-                |allowed: &String| allowed == origin || (labels(allowed) == labels(origin) && allows(allowed, origin));
-            cors.allow_origins.iter().any(fits)
+            let count_dots = |text: &str| text.matches('.').count();
+            let matches_origin = |allowed: &String| {
+                allowed == origin || (count_dots(allowed) == count_dots(origin) && allows(allowed, origin))
+            };
+            cors.allow_origins.iter().any(matches_origin)
         };
 
         let origin = requested.origin.filter(|origin| origin.to_str().is_ok_and(is_listed));
         let origin =
             origin.or_else(|| cors.allow_origins.iter().any(|allowed| allowed == "*").then(|| wildcard.clone()));
         let method = (request.method() == Method::OPTIONS).then(|| requested.method.unwrap_or(wildcard));
-        CorsRequest { origin, method, headers: requested.headers, is_of_ingress: true }
+        CorsRequest { origin, method, headers: requested.headers, is_for_ingress: true }
     }
 
     /// Preflight requests are not forwarded to pods.
@@ -55,9 +56,9 @@ impl CorsRequest {
     }
 
     pub fn apply(self, cors: &Cors, headers: &mut HeaderMap) {
-        let of_pod: Vec<_> =
+        let backend_headers: Vec<_> =
             headers.keys().filter(|name| name.as_str().starts_with("access-control-")).cloned().collect();
-        for name in of_pod {
+        for name in backend_headers {
             headers.remove(name);
         }
 
@@ -66,16 +67,16 @@ impl CorsRequest {
         let is_allowed = |origin: &HeaderValue| {
             origin.to_str().is_ok_and(|origin| cors.allow_origins.iter().any(|allowed| allows(allowed, origin)))
         };
-        let Some(origin) = self.origin.filter(|origin| self.is_of_ingress || is_allowed(origin)) else { return };
+        let Some(origin) = self.origin.filter(|origin| self.is_for_ingress || is_allowed(origin)) else { return };
 
-        let spelled_out = cors.allow_credentials.then(|| list(headers.keys().map(HeaderName::as_str)));
+        let explicit_names = cors.allow_credentials.then(|| list(headers.keys().map(HeaderName::as_str)));
         let mut set = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
         set(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
         set(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
-        let wildcard = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
+        let wildcard = explicit_names.unwrap_or(Some(HeaderValue::from_static("*")));
         set(ACCESS_CONTROL_EXPOSE_HEADERS, list_header(&cors.expose_headers, wildcard));
 
-        if self.method.is_some() || self.is_of_ingress {
+        if self.method.is_some() || self.is_for_ingress {
             set(ACCESS_CONTROL_ALLOW_METHODS, list_header(&cors.allow_methods, self.method));
             set(ACCESS_CONTROL_ALLOW_HEADERS, list_header(&cors.allow_headers, self.headers));
             set(ACCESS_CONTROL_MAX_AGE, Some(cors.max_age.unwrap_or(Cors::MAX_AGE_SECONDS).into()));
@@ -89,14 +90,14 @@ fn list<'w>(values: impl Iterator<Item = &'w str>) -> Option<HeaderValue> {
 
 /// Joins the values, or returns `wildcard` if they include `*`.
 fn list_header(values: &[String], wildcard: Option<HeaderValue>) -> Option<HeaderValue> {
-    if values.iter().any(|word| word == "*") { wildcard } else { list(values.iter().map(String::as_str)) }
+    if values.iter().any(|value| value == "*") { wildcard } else { list(values.iter().map(String::as_str)) }
 }
 
 fn allows(allowed: &str, origin: &str) -> bool {
     let origins = Cors::origin(allowed).zip(Cors::origin(origin));
     allowed == "*"
-        || origins.is_some_and(|((scheme, hosts, port), (is_scheme, host, is_port))| {
-            (scheme, port) == (is_scheme, is_port) && covers(&hosts, &host)
+        || origins.is_some_and(|((scheme, hosts, port), (origin_scheme, host, origin_port))| {
+            (scheme, port) == (origin_scheme, origin_port) && covers(&hosts, &host)
         })
 }
 

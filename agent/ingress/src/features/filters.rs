@@ -14,48 +14,51 @@ pub fn pick_weighted(shares: &[WeightedBackend]) -> Option<&WeightedBackend> {
 }
 
 fn share_at(shares: &[WeightedBackend], point: u64) -> Option<&WeightedBackend> {
-    let mut end = 0;
-    shares.iter().find(|share| {
-        end += u64::from(share.weight);
-        point < end
-    })
+    let mut cumulative_weight = 0;
+    for share in shares {
+        cumulative_weight += u64::from(share.weight);
+        if point < cumulative_weight {
+            return Some(share);
+        }
+    }
+    None
 }
 
 pub fn edit_headers(headers: &mut HeaderMap, edits: &HeaderEdits) {
     // The API server rejects invalid headers.
-    let read = |pair: &Pair| HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok());
+    let parse_header = |pair: &Pair| HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok());
     for name in &edits.remove {
         headers.remove(name);
     }
-    for (name, value) in edits.set.iter().filter_map(read) {
+    for (name, value) in edits.set.iter().filter_map(parse_header) {
         headers.insert(name, value);
     }
-    for (name, value) in edits.add.iter().filter_map(read) {
+    for (name, value) in edits.add.iter().filter_map(parse_header) {
         headers.append(name, value);
     }
 }
 
 /// Rewrites the path and preserves the query. `prefix` is the matched prefix without a trailing slash.
-pub fn path(original: &PathAndQuery, prefix: &str, new: Option<&NewPath>) -> String {
-    let (first, rest) = match new {
+pub fn path(original: &PathAndQuery, prefix: &str, modifier: Option<&NewPath>) -> String {
+    let (new_prefix, rest) = match modifier {
         None => ("", original.path()),
         Some(NewPath::ReplaceFullPath { with: replacement }) => (replacement.as_str(), ""),
         Some(NewPath::ReplacePrefixMatch { with: replacement }) => {
             (replacement.trim_end_matches('/'), original.path().strip_prefix(prefix).unwrap_or_default())
         }
     };
-    let root = if first.is_empty() && rest.is_empty() { "/" } else { "" };
+    let root = if new_prefix.is_empty() && rest.is_empty() { "/" } else { "" };
     let query = original.query().map(|query| format!("?{query}")).unwrap_or_default();
-    format!("{root}{first}{rest}{query}")
+    format!("{root}{new_prefix}{rest}{query}")
 }
 
 /// The redirect URL for a request with this scheme, host and port.
-pub fn location(to: &Redirect, (scheme, host, port): (&str, &str, u16), path: &str) -> String {
-    let scheme = to.scheme.as_deref().unwrap_or(scheme);
-    let host = to.hostname.as_deref().unwrap_or(host);
-    let usual = if scheme == "https" { 443 } else { 80 };
-    match to.port.unwrap_or(if to.scheme.is_some() { usual } else { port }) {
-        port if port == usual => format!("{scheme}://{host}{path}"),
+pub fn location(redirect: &Redirect, (scheme, host, port): (&str, &str, u16), path: &str) -> String {
+    let scheme = redirect.scheme.as_deref().unwrap_or(scheme);
+    let host = redirect.hostname.as_deref().unwrap_or(host);
+    let default_port = if scheme == "https" { 443 } else { 80 };
+    match redirect.port.unwrap_or(if redirect.scheme.is_some() { default_port } else { port }) {
+        port if port == default_port => format!("{scheme}://{host}{path}"),
         port => format!("{scheme}://{host}:{port}{path}"),
     }
 }

@@ -48,25 +48,25 @@ impl Mirrors {
     pub fn copy(&self, request: &mut Request<Upload>, pod: Arc<PodEndpoint>, protocol: BackendProtocol) {
         let permit = self.copies.clone().try_acquire_owned().ok().filter(|_| pod.in_flight() < BUSY_MAX);
         let Some(permit) = permit else {
-            tracing::debug!(pod = %pod.at, "request not mirrored: too many copies in flight");
+            tracing::debug!(pod = %pod.address, "request not mirrored: too many copies in flight");
             return;
         };
 
         let (body, progress) = request.body_mut().copy(&self.bytes);
         let mut copy = with_head_of(request, body);
-        let busy = InFlightGuard::new(pod.clone());
+        let in_flight = InFlightGuard::new(pod.clone());
         tokio::spawn(async move {
-            let _held = (permit, busy);
-            let sent = progress.with_idle_timeout(MIRROR_TIMEOUT, pin!(pod.send(&mut copy, protocol))).await;
-            let Some(Ok(response)) = sent else {
-                tracing::debug!(pod = %pod.at, "mirror backend did not respond");
+            let _guards = (permit, in_flight);
+            let result = progress.with_idle_timeout(MIRROR_TIMEOUT, pin!(pod.send(&mut copy, protocol))).await;
+            let Some(Ok(response)) = result else {
+                tracing::debug!(pod = %pod.address, "mirror backend did not respond");
                 return;
             };
 
             // Drain the body so that the connection can be reused.
             let mut body = response.into_body();
-            let rest = async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
-            let _ = timeout(MIRROR_TIMEOUT, rest).await;
+            let drain = async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+            let _ = timeout(MIRROR_TIMEOUT, drain).await;
         });
     }
 }

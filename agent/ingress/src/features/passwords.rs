@@ -98,12 +98,14 @@ pub fn verify(hash: &str, password: &[u8]) -> bool {
 
     if let Some(encoded) = hash.strip_prefix("{SHA}").or_else(|| hash.strip_prefix("{SSHA}")) {
         let stored = BASE64_STANDARD.decode(encoded).unwrap_or_default();
-        let Some((sum, salt)) = stored.split_at_checked(20) else { return false };
-        return is_equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), sum);
+        let Some((checksum, salt)) = stored.split_at_checked(20) else { return false };
+        return is_equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), checksum);
     }
 
     match hash.split('$').collect::<Vec<_>>()[..] {
-        ["", id @ ("apr1" | "1"), salt, sum] => is_equal(&md5_crypt(id, salt.as_bytes(), password), sum.as_bytes()),
+        ["", id @ ("apr1" | "1"), salt, checksum] => {
+            is_equal(&md5_crypt(id, salt.as_bytes(), password), checksum.as_bytes())
+        }
         ["", "5" | "6", ..] => ShaCrypt::default().verify_password(password, hash).is_ok(),
         _ => bcrypt::verify(password, hash).unwrap_or(false),
     }
@@ -112,21 +114,21 @@ pub fn verify(hash: &str, password: &[u8]) -> bool {
 /// The checksum part of an MD5-crypt hash. Apache's variant, the default of `htpasswd`, differs only in `id`.
 fn md5_crypt(id: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let mut first = [password, b"$", id.as_bytes(), b"$", salt].concat();
-    first.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
+    let mut initial_input = [password, b"$", id.as_bytes(), b"$", salt].concat();
+    initial_input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
     let lengths =
         std::iter::successors(Some(password.len()), |length| Some(length / 2)).take_while(|length| *length > 0);
-    first.extend(lengths.map(|length| if length % 2 == 1 { 0 } else { password[0] }));
+    initial_input.extend(lengths.map(|length| if length % 2 == 1 { 0 } else { password[0] }));
 
-    let sum = (0..1000).fold(Md5::digest(first), |sum, round| {
-        let (head, tail) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
+    let checksum = (0..1000).fold(Md5::digest(initial_input), |checksum, round| {
+        let (head, tail) = if round % 2 == 1 { (password, &checksum[..]) } else { (&checksum[..], password) };
         let unless_multiple = |divisor: i32, part| if round % divisor == 0 { &[][..] } else { part };
         Md5::digest([head, unless_multiple(3, salt), unless_multiple(7, password), tail].concat())
     });
 
     let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
     let encode = |group: &[usize]| {
-        let bits = group.iter().fold(0, |bits, at| (bits << 8) | usize::from(sum[*at]));
+        let bits = group.iter().fold(0, |bits, index| (bits << 8) | usize::from(checksum[*index]));
         (0..=group.len()).map(move |digit| ALPHABET[(bits >> (6 * digit)) & 63])
     };
     groups.into_iter().flat_map(encode).collect()

@@ -53,7 +53,7 @@ impl TeeSender {
     /// Returns false if the copy is aborted.
     pub fn pass(&self, frame: &Frame<Bytes>) -> bool {
         let copy = match frame.data_ref() {
-            Some(data) => self.hold(data).map(Frame::data),
+            Some(data) => self.copy_within_budget(data).map(Frame::data),
             None => frame.trailers_ref().cloned().map(Frame::trailers),
         };
         copy.is_some_and(|copy| self.pieces.send(Some(copy)).is_ok())
@@ -65,10 +65,10 @@ impl TeeSender {
     }
 
     /// Copies the data, because a small shared slice would retain its entire read buffer.
-    fn hold(&self, data: &[u8]) -> Option<Bytes> {
+    fn copy_within_budget(&self, data: &[u8]) -> Option<Bytes> {
         let cost = u32::try_from(data.len() + FRAME_OVERHEAD_BYTES).ok()?;
-        let [own_permit, shared] = self.budget.clone().map(|budget| budget.try_acquire_many_owned(cost).ok());
-        Some(Bytes::from_owner(BudgetedBytes { _permits: [own_permit?, shared?], bytes: data.into() }))
+        let [own_permit, node_permit] = self.budget.clone().map(|budget| budget.try_acquire_many_owned(cost).ok());
+        Some(Bytes::from_owner(BudgetedBytes { _permits: [own_permit?, node_permit?], bytes: data.into() }))
     }
 }
 

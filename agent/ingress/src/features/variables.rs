@@ -32,7 +32,7 @@ pub struct Variables<'r> {
     pub groups: &'r [Range<usize>],
 }
 
-/// The places in the decoded path of the groups of a rule's regular expression.
+/// The byte ranges in the decoded path of the capture groups of a rule's regular expression.
 pub async fn path_groups(
     rule: &RouteRule,
     target: &RequestTarget,
@@ -59,22 +59,25 @@ impl Variables<'_> {
         let target = self.target;
         let mut expanded = Vec::new();
         for piece in &template.0 {
-            let set = if expanded.contains(&b'?') { NOT_IN_QUERY_VALUE } else { NOT_IN_PATH };
-            let encoded = |value: &[u8], set| percent_encode(value, set).to_string().into_bytes();
-            let field = |value: &[u8]| if is_url { encoded(value, set) } else { value.to_vec() };
+            let escape_set = if expanded.contains(&b'?') { NOT_IN_QUERY_VALUE } else { NOT_IN_PATH };
+            let encoded = |value: &[u8], escape_set| percent_encode(value, escape_set).to_string().into_bytes();
+            let field = |value: &[u8]| if is_url { encoded(value, escape_set) } else { value.to_vec() };
 
             expanded.extend(match piece {
                 Piece::Text(text) => text.as_bytes().to_vec(),
                 Piece::Group(number) => {
                     let path = decoded(target.path.path());
-                    encoded(self.groups.get(*number).and_then(|group| path.get(group.clone())).unwrap_or_default(), set)
+                    encoded(
+                        self.groups.get(*number).and_then(|group| path.get(group.clone())).unwrap_or_default(),
+                        escape_set,
+                    )
                 }
                 Piece::Scheme => self.scheme.into(),
                 Piece::Host => target.host.as_bytes().to_vec(),
                 Piece::HostAndPort => target.raw_host.as_bytes().to_vec(),
                 Piece::RequestUri => target.path.as_str().into(),
                 Piece::EscapedRequestUri => encoded(target.path.as_str().as_bytes(), NOT_IN_QUERY_VALUE),
-                Piece::Path => encoded(&decoded(target.path.path()), set),
+                Piece::Path => encoded(&decoded(target.path.path()), escape_set),
                 Piece::Query => target.path.query().unwrap_or_default().into(),
                 Piece::QueryMark => target.path.query().map_or("", |_| "?").into(),
                 Piece::Method => self.method.as_str().into(),
@@ -88,24 +91,24 @@ impl Variables<'_> {
 
     /// The new path and query. The request's query is appended unless the target ends with `?`.
     pub fn rewrite(&self, template: &Template) -> Result<PathAndQuery, LocalReply> {
-        let mut new = self.url(template);
-        if !new.starts_with('/') {
-            new.insert(0, '/');
+        let mut rewritten = self.url(template);
+        if !rewritten.starts_with('/') {
+            rewritten.insert(0, '/');
         }
-        if new.ends_with('?') {
-            new.pop();
+        if rewritten.ends_with('?') {
+            rewritten.pop();
         } else if let Some(query) = self.target.path.query() {
-            new = format!("{new}{}{query}", if new.contains('?') { '&' } else { '?' });
+            rewritten = format!("{rewritten}{}{query}", if rewritten.contains('?') { '&' } else { '?' });
         }
 
         // With `/shop(.*)` and `/public/$1`, the request `/shop../x` would leave `/public`.
-        let new = new.parse::<PathAndQuery>().ok().filter(|new| !has_dot_segments(new.path()));
-        new.ok_or_else(|| bad_request("the path cannot be rewritten"))
+        let rewritten = rewritten.parse::<PathAndQuery>().ok().filter(|rewritten| !has_dot_segments(rewritten.path()));
+        rewritten.ok_or_else(|| bad_request("the path cannot be rewritten"))
     }
 
-    pub fn redirect(&self, code: u16, to: &Template) -> LocalReply {
+    pub fn redirect(&self, code: u16, template: &Template) -> LocalReply {
         let status = StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND);
-        LocalReply::redirect(status, self.url(to))
+        LocalReply::redirect(status, self.url(template))
     }
 }
 

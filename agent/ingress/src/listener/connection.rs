@@ -43,7 +43,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const STREAMS_MAX: u32 = 128;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Start of the HTTP/2 connection preface (RFC 9113, section 3.4). No HTTP/1 method has this prefix.
-const HTTP2: &[u8] = b"PRI";
+const HTTP2_PREFACE_START: &[u8] = b"PRI";
 
 /// Handles the connections of one port.
 pub struct ConnectionHandler {
@@ -63,9 +63,9 @@ impl ConnectionHandler {
         match self.entry.transport {
             Transport::Opaque | Transport::Datagram => self.proxy_stream(conn, &origin, None).await,
             Transport::Plain => {
-                let mut first = [0; HTTP2.len()];
-                let length = timeout(self.head_timeout, conn.stream.peek(&mut first)).await??;
-                self.serve_http(conn, origin, first[..length] == *HTTP2).await
+                let mut prefix = [0; HTTP2_PREFACE_START.len()];
+                let length = timeout(self.head_timeout, conn.stream.peek(&mut prefix)).await??;
+                self.serve_http(conn, origin, prefix[..length] == *HTTP2_PREFACE_START).await
             }
             Transport::Tls => self.serve_tls(conn, origin).await,
         }
@@ -128,8 +128,13 @@ impl ConnectionHandler {
         let tls = table.backend_connector(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
 
         let mut tried = Vec::new();
-        let next = || self.proxy.pool.next(&backend.endpoints, &tried, tls).inspect(|pod| tried.push(pod.at));
-        Some((action.source.clone(), std::iter::from_fn(next).take(ATTEMPTS_MAX).collect()))
+        let mut pods = Vec::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(pod) = self.proxy.pool.next(&backend.endpoints, &tried, tls) else { break };
+            tried.push(pod.address);
+            pods.push(pod);
+        }
+        Some((action.source.clone(), pods))
     }
 
     /// Proxies raw bytes. For TLS passthrough, `client_hello` holds the bytes already read, which are sent first.
@@ -139,18 +144,18 @@ impl ConnectionHandler {
         origin: &ClientInfo,
         client_hello: Option<&[u8]>,
     ) -> io::Result<()> {
-        let found = self.pods(origin, client_hello.is_some());
-        let (route, pods) = found.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+        let routed = self.pods(origin, client_hello.is_some());
+        let (route, pods) = routed.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
         if !self.proxy.quota.admit(&origin.charge, &route) {
             return Err(io::Error::other(format!("the namespace of {route} has too many connections")));
         }
 
         for pod in pods {
-            let _busy = InFlightGuard::new(pod.clone());
+            let _in_flight = InFlightGuard::new(pod.clone());
             let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
             let client = origin.client;
             let host = origin.server_name.as_deref().unwrap_or_default();
-            tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
+            tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.address);
             stream.write_all(client_hello.unwrap_or_default()).await?;
             return copy_both(conn, stream, self.head_timeout).await;
         }
@@ -169,7 +174,7 @@ impl ConnectionHandler {
         let service_activity = activity.clone();
         let shared = context.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let visit = is_http2.then(|| service_activity.begin());
+            let activity_guard = is_http2.then(|| service_activity.begin());
             let shared = shared.clone();
             // Boxed once, to avoid copying the future at each step before it is spawned.
             Box::pin(async move {
@@ -187,7 +192,7 @@ impl ConnectionHandler {
                 if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response.map(|body| body.with_guard(visit)))
+                Ok::<_, Infallible>(response.map(|body| body.with_guard(activity_guard)))
             })
         });
 
@@ -201,7 +206,7 @@ impl ConnectionHandler {
             return connection.await.map_err(io::Error::other);
         }
 
-        let drain = async { drop(draining.wait_for(|is| *is).await) };
+        let drain = async { drop(draining.wait_for(|is_draining| *is_draining).await) };
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
@@ -209,7 +214,7 @@ impl ConnectionHandler {
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
         tokio::select! {
-            ended = batch.drive(connection.as_mut()) => return ended,
+            result = batch.drive(connection.as_mut()) => return result,
             () = activity.idle(self.head_timeout) => {}
             () = drain => {}
         }
@@ -217,7 +222,7 @@ impl ConnectionHandler {
         connection.as_mut().graceful_shutdown();
         // A client that ignores GOAWAY is disconnected after a second timeout.
         tokio::select! {
-            ended = batch.drive(connection) => ended,
+            result = batch.drive(connection) => result,
             () = activity.idle(2 * self.head_timeout) => Ok(()),
         }
     }
@@ -233,17 +238,17 @@ async fn copy_both(
     let (from_client, to_client) = tokio::io::split(client);
     let (from_pod, to_pod) = tokio::io::split(pod);
 
-    let mut up = pin!(copy_one(from_client, to_pod));
-    let mut down = pin!(copy_one(from_pod, to_client));
+    let mut upload = pin!(copy_one(from_client, to_pod));
+    let mut download = pin!(copy_one(from_pod, to_client));
     tokio::select! {
-        ended = &mut up => { ended?; down.await }
-        ended = &mut down => { ended?; timeout(linger, up).await? }
+        result = &mut upload => { result?; download.await }
+        result = &mut download => { result?; timeout(linger, upload).await? }
     }
 }
 
-async fn copy_one(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    tokio::io::copy(&mut from, &mut to).await?;
-    to.shutdown().await
+async fn copy_one(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+    tokio::io::copy(&mut reader, &mut writer).await?;
+    writer.shutdown().await
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ const LINGER: Duration = Duration::from_secs(2);
 pub struct Flows {
     by_endpoints: Mutex<HashMap<(u16, UdpEndpoints), Flow>>,
     flows_max: usize,
-    started: Instant,
+    started_at: Instant,
 }
 
 struct Flow {
@@ -52,18 +52,19 @@ struct Flow {
 /// State shared by both directions of a flow.
 struct Link {
     socket: UdpSocket,
-    started: Instant,
-    /// Time of the last datagram, relative to `started`.
+    started_at: Instant,
+    /// Time of the last datagram, relative to `started_at`.
     last_active_us: AtomicU64,
 }
 
 impl Link {
     fn touch(&self) {
-        self.last_active_us.store(self.started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.last_active_us.store(self.started_at.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
     fn idle_ms(&self) -> u64 {
-        (self.started.elapsed().as_micros() as u64).saturating_sub(self.last_active_us.load(Ordering::Relaxed)) / 1000
+        (self.started_at.elapsed().as_micros() as u64).saturating_sub(self.last_active_us.load(Ordering::Relaxed))
+            / 1000
     }
 }
 
@@ -74,33 +75,36 @@ impl Drop for Flow {
 }
 
 /// Removes a port's flows when the port closes.
-struct PortGuard<'f>(&'f Flows, u16);
+struct PortGuard<'f> {
+    flows: &'f Flows,
+    port: u16,
+}
 
 impl Drop for PortGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().retain(|(port, _), _| *port != self.1);
+        self.flows.lock().retain(|(port, _), _| *port != self.port);
     }
 }
 
-fn action(table: &Table, entry: ListenPort, ends: UdpEndpoints) -> Option<&Action> {
-    let site = table.routes.site(entry, "").filter(|site| site.serves_address(ends.local))?;
+fn action(table: &Table, entry: ListenPort, endpoints: UdpEndpoints) -> Option<&Action> {
+    let site = table.routes.site(entry, "").filter(|site| site.serves_address(endpoints.local))?;
     Some(&site.first("")?.action)
 }
 
 impl Flow {
     /// Whether the pod is still a backend of the flow's route.
-    fn is_valid(&mut self, table: &Arc<Table>, entry: ListenPort, ends: UdpEndpoints) -> bool {
-        let before = std::mem::replace(&mut self.table, Arc::downgrade(table));
-        let shares = || action(table, entry, ends).into_iter().flat_map(|action| &action.shares);
+    fn is_valid(&mut self, table: &Arc<Table>, entry: ListenPort, endpoints: UdpEndpoints) -> bool {
+        let previous_table = std::mem::replace(&mut self.table, Arc::downgrade(table));
+        let shares = || action(table, entry, endpoints).into_iter().flat_map(|action| &action.shares);
         let backends =
             || shares().filter(|share| share.weight > 0).filter_map(|share| table.backend(share.target.as_ref()?));
-        before.ptr_eq(&self.table) || backends().any(|backend| backend.endpoints.contains(&self.pod))
+        previous_table.ptr_eq(&self.table) || backends().any(|backend| backend.endpoints.contains(&self.pod))
     }
 }
 
 impl Flows {
     pub fn new(flows_max: usize) -> Flows {
-        Flows { by_endpoints: Mutex::default(), flows_max, started: Instant::now() }
+        Flows { by_endpoints: Mutex::default(), flows_max, started_at: Instant::now() }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<(u16, UdpEndpoints), Flow>> {
@@ -116,10 +120,10 @@ impl Flows {
         mut draining: watch::Receiver<bool>,
     ) {
         let port = Arc::new(port);
-        let _closing = PortGuard(self, entry.port);
+        let _port_guard = PortGuard { flows: self, port: entry.port };
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
-        let mut drain = std::pin::pin!(async { drop(draining.wait_for(|is| *is).await) });
+        let mut drain = std::pin::pin!(async { drop(draining.wait_for(|is_draining| *is_draining).await) });
 
         loop {
             let received = tokio::select! {
@@ -130,33 +134,42 @@ impl Flows {
 
             let table = table.borrow().clone();
             match received {
-                Some(Ok((length, ends))) => self.forward(&buffer[..length], (&port, entry, ends), &table),
+                Some(Ok((length, endpoints))) => self.forward(&buffer[..length], &port, entry, endpoints, &table),
                 Some(Err(error)) => tracing::debug!(%error, port = entry.port, "failed to read datagram"),
-                None => self.lock().retain(|(port, ends), flow| {
-                    *port != entry.port || flow.link.idle_ms() < IDLE_MS_MAX && flow.is_valid(&table, entry, *ends)
+                None => self.lock().retain(|(port, endpoints), flow| {
+                    *port != entry.port || flow.link.idle_ms() < IDLE_MS_MAX && flow.is_valid(&table, entry, *endpoints)
                 }),
             }
         }
     }
 
-    fn forward(&self, datagram: &[u8], from: (&Arc<UdpPort>, ListenPort, UdpEndpoints), table: &Arc<Table>) {
-        let (_, entry, ends) = from;
-        let key = (entry.port, ends);
+    fn forward(
+        &self,
+        datagram: &[u8],
+        port: &Arc<UdpPort>,
+        entry: ListenPort,
+        endpoints: UdpEndpoints,
+        table: &Arc<Table>,
+    ) {
+        let key = (entry.port, endpoints);
         let mut flows = self.lock();
-        if !flows.get_mut(&key).is_some_and(|flow| flow.is_valid(table, entry, ends)) {
+        if !flows.get_mut(&key).is_some_and(|flow| flow.is_valid(table, entry, endpoints)) {
             flows.remove(&key);
-            let Some(flow) = self.open_flow(from, table) else { return };
+            let Some(flow) = self.open_flow(port, entry, endpoints, table) else { return };
             if flows.len() >= self.flows_max {
-                let is_own = |other: &UdpEndpoints| source_of(other.client.ip()) == source_of(ends.client.ip());
-                let has_its_share = flows.keys().filter(|(_, other)| is_own(other)).count() * 4 >= self.flows_max;
+                let is_same_source =
+                    |other: &UdpEndpoints| source_of(other.client.ip()) == source_of(endpoints.client.ip());
+                let is_source_at_limit =
+                    flows.keys().filter(|(_, other)| is_same_source(other)).count() * 4 >= self.flows_max;
 
-                let evictable = flows.iter().filter(|((_, other), _)| !has_its_share || is_own(other));
+                let evictable = flows.iter().filter(|((_, other), _)| !is_source_at_limit || is_same_source(other));
                 let stalest = evictable.min_by_key(|(_, flow)| flow.link.last_active_us.load(Ordering::Relaxed));
                 let stalest = stalest.map_or(key, |(key, _)| *key);
                 flows.remove(&stalest);
             }
             flows.insert(key, flow);
         }
+
         let Some(Flow { link, .. }) = flows.get(&key) else { return };
         link.touch();
         // Bypasses the runtime, which has not yet seen a new socket become writable.
@@ -168,18 +181,21 @@ impl Flows {
 
     fn open_flow(
         &self,
-        (port, entry, ends): (&Arc<UdpPort>, ListenPort, UdpEndpoints),
+        port: &Arc<UdpPort>,
+        entry: ListenPort,
+        endpoints: UdpEndpoints,
         table: &Arc<Table>,
     ) -> Option<Flow> {
-        let action = action(table, entry, ends)?;
+        let action = action(table, entry, endpoints)?;
         let backend = table.backend(filters::pick_weighted(&action.shares)?.target.as_ref()?)?;
         let pod = *backend.endpoints.choose(&mut rand::rng())?;
         let socket =
             connect(pod).inspect_err(|error| tracing::debug!(%pod, %error, "failed to create UDP flow")).ok()?;
-        tracing::debug!(target: "access", client = %ends.client, port = entry.port, route = action.source, %pod);
-        let link = Arc::new(Link { socket, started: self.started, last_active_us: AtomicU64::new(0) });
-        let answers = tokio::spawn(relay_replies(link.clone(), Arc::downgrade(port), ends)).abort_handle();
-        Some(Flow { pod, link, table: Arc::downgrade(table), relay_replies: answers })
+        tracing::debug!(target: "access", client = %endpoints.client, port = entry.port, route = action.source, %pod);
+
+        let link = Arc::new(Link { socket, started_at: self.started_at, last_active_us: AtomicU64::new(0) });
+        let reply_task = tokio::spawn(relay_replies(link.clone(), Arc::downgrade(port), endpoints)).abort_handle();
+        Some(Flow { pod, link, table: Arc::downgrade(table), relay_replies: reply_task })
     }
 }
 
@@ -192,13 +208,13 @@ fn connect(pod: SocketAddr) -> std::io::Result<UdpSocket> {
 }
 
 /// Relays the pod's replies. Holds the port weakly, because it may be rebound before this task is aborted.
-async fn relay_replies(link: Arc<Link>, port: Weak<UdpPort>, ends: UdpEndpoints) {
+async fn relay_replies(link: Arc<Link>, port: Weak<UdpPort>, endpoints: UdpEndpoints) {
     while link.socket.readable().await.is_ok() {
         // Allocated only when readable, so that thousands of idle flows hold no buffers.
         let mut datagram = Vec::with_capacity(DATAGRAM_BYTES_MAX);
         if let (Ok(_), Some(port)) = (link.socket.try_recv_buf(&mut datagram), port.upgrade()) {
             link.touch();
-            let _ = port.reply(&datagram, ends);
+            let _ = port.reply(&datagram, endpoints);
         }
         drop(datagram);
         // Yield, so that a pod that sends continuously cannot monopolize the thread.

@@ -49,12 +49,12 @@ pub struct ConnectionLimiter {
 pub type ClientStream = Limited<TcpStream, (OwnedSemaphorePermit, Option<Slot>)>;
 
 impl ConnectionLimiter {
-    pub fn new(bounds: &ClientLimits) -> ConnectionLimiter {
-        let slots = Arc::new(Semaphore::new(bounds.connections));
+    pub fn new(limits: &ClientLimits) -> ConnectionLimiter {
+        let slots = Arc::new(Semaphore::new(limits.connections));
         ConnectionLimiter {
             slots,
-            capacity: u32::try_from(bounds.connections).unwrap_or(u32::MAX),
-            per_source: Limiter::new("Ingress connections", usize::MAX, bounds.connections_per_client),
+            capacity: u32::try_from(limits.connections).unwrap_or(u32::MAX),
+            per_source: Limiter::new("Ingress connections", usize::MAX, limits.connections_per_client),
         }
     }
 

@@ -71,7 +71,7 @@ struct Shared {
     proxy: Arc<Proxy>,
     limiter: ConnectionLimiter,
     flows: Flows,
-    relays: TrustedProxies,
+    trusted_proxies: TrustedProxies,
     limits: ClientLimits,
     sockets: Sockets,
 }
@@ -81,10 +81,10 @@ impl Server {
     pub fn start(
         ports: Ports,
         limits: ClientLimits,
-        relays: TrustedProxies,
+        trusted_proxies: TrustedProxies,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
-        Server::start_on(Sockets::default(), ports, limits, relays, HeaderOptions::default(), table)
+        Server::start_on(Sockets::default(), ports, limits, trusted_proxies, HeaderOptions::default(), table)
     }
 
     /// As [`Server::start`], claiming and registering its sockets in `sockets`.
@@ -92,7 +92,7 @@ impl Server {
         sockets: Sockets,
         ports: Ports,
         limits: ClientLimits,
-        relays: TrustedProxies,
+        trusted_proxies: TrustedProxies,
         headers: HeaderOptions,
         table: watch::Receiver<Arc<Table>>,
     ) -> Server {
@@ -120,8 +120,14 @@ impl Server {
         });
 
         let limiter = ConnectionLimiter::new(&limits);
-        let shared_state =
-            Arc::new(Shared { proxy: proxy.clone(), limiter: limiter.clone(), flows, relays, limits, sockets });
+        let shared_state = Arc::new(Shared {
+            proxy: proxy.clone(),
+            limiter: limiter.clone(),
+            flows,
+            trusted_proxies,
+            limits,
+            sockets,
+        });
         let (status_tx, listening) = watch::channel(ListenerStatus::default());
 
         let tasks = Tasks::new(());
@@ -159,10 +165,10 @@ impl Server {
 async fn prune_pool(proxy: Arc<Proxy>) -> TaskResult {
     let mut table = proxy.table.clone();
     loop {
-        let now = table.borrow_and_update().clone();
-        proxy.pool.prune(now.endpoints(), now.certificates.trust.connectors());
+        let current_table = table.borrow_and_update().clone();
+        proxy.pool.prune(current_table.endpoints(), current_table.certificates.trust.connectors());
         proxy.matcher.prune();
-        proxy.states.prune(now.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
+        proxy.states.prune(current_table.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(POOL_PRUNE_INTERVAL) => {}
@@ -192,14 +198,14 @@ async fn run_listeners(
         .filter_map(|(port, transport)| Some(ListenPort { port: port?, transport, has_ingresses: true }))
         .collect();
 
-    let mut open = OpenPorts::new();
+    let mut open_ports = OpenPorts::new();
     while !*draining.borrow() {
-        let newest = table.borrow_and_update().clone();
-        let now = reconcile_ports(&shared_state, &default_ports, &newest, &mut open).await;
-        let should_retry = !now.errors.is_empty() || !now.gateway_errors.is_empty();
-        status_tx.send_if_modified(|before| {
-            let is_changed = *before != now;
-            *before = now.clone();
+        let current_table = table.borrow_and_update().clone();
+        let status = reconcile_ports(&shared_state, &default_ports, &current_table, &mut open_ports).await;
+        let should_retry = !status.errors.is_empty() || !status.gateway_errors.is_empty();
+        status_tx.send_if_modified(|published| {
+            let is_changed = *published != status;
+            *published = status.clone();
             is_changed
         });
 
@@ -211,8 +217,8 @@ async fn run_listeners(
     }
 
     // UDP ports stop reading on their own, and relay outstanding responses first.
-    open.retain(|entry, _| entry.transport == Transport::Datagram);
-    for drained in open.values_mut().filter_map(|port| port.drained.take()) {
+    open_ports.retain(|entry, _| entry.transport == Transport::Datagram);
+    for drained in open_ports.values_mut().filter_map(|port| port.drained.take()) {
         drained.await.unwrap_or_default();
     }
     Ok(())
@@ -223,34 +229,36 @@ async fn reconcile_ports(
     shared_state: &Arc<Shared>,
     default_ports: &[ListenPort],
     table: &Table,
-    open: &mut OpenPorts,
+    open_ports: &mut OpenPorts,
 ) -> ListenerStatus {
-    let mut now = ListenerStatus::default();
-    let of_ingresses = if table.routes.has_ingresses() { default_ports } else { &[] };
-    let mut of_gateways = Vec::new();
+    let mut status = ListenerStatus::default();
+    let ingress_ports = if table.routes.has_ingresses() { default_ports } else { &[] };
+    let mut gateway_ports = Vec::new();
     for (port, transport) in table.routes.ports() {
         match default_ports.iter().find(|entry| entry.transport.socket(entry.port) == transport.socket(port)) {
             Some(entry) if entry.transport != transport => {
-                now.gateway_errors.push(format!("port {port} is reserved for Ingresses with a different protocol"));
+                status.gateway_errors.push(format!("port {port} is reserved for Ingresses with a different protocol"));
             }
-            shared => of_gateways.push(ListenPort { port, transport, has_ingresses: shared.is_some() }),
+            ingress_port => gateway_ports.push(ListenPort { port, transport, has_ingresses: ingress_port.is_some() }),
         }
     }
 
-    let gone: Vec<_> =
-        open.extract_if(.., |entry, _| !of_ingresses.contains(entry) && !of_gateways.contains(entry)).collect();
-    for (_, port) in gone {
+    let obsolete: Vec<_> = open_ports
+        .extract_if(.., |entry, _| !ingress_ports.contains(entry) && !gateway_ports.contains(entry))
+        .collect();
+    for (_, port) in obsolete {
         // Wait for the close, because the port may be rebound immediately for another protocol.
         port.task.shutdown().await;
     }
 
-    let wanted = of_ingresses.iter().map(|entry| (*entry, false)).chain(of_gateways.iter().map(|entry| (*entry, true)));
-    for (entry, is_of_gateway) in wanted.collect::<Vec<_>>() {
-        match ensure_open(shared_state, entry, open).await {
-            Ok(at) if is_of_gateway => now.gateways.ports.push(entry.transport.socket(at)),
-            Ok(at) => now.ports.push(at),
+    let desired =
+        ingress_ports.iter().map(|entry| (*entry, false)).chain(gateway_ports.iter().map(|entry| (*entry, true)));
+    for (entry, is_gateway_port) in desired.collect::<Vec<_>>() {
+        match ensure_open(shared_state, entry, open_ports).await {
+            Ok(bound_port) if is_gateway_port => status.gateways.ports.push(entry.transport.socket(bound_port)),
+            Ok(bound_port) => status.ports.push(bound_port),
             Err(error) => {
-                let errors = if is_of_gateway { &mut now.gateway_errors } else { &mut now.errors };
+                let errors = if is_gateway_port { &mut status.gateway_errors } else { &mut status.errors };
                 errors.push(format!("port {} cannot be bound: {error}", entry.transport.socket(entry.port)));
             }
         }
@@ -260,19 +268,19 @@ async fn reconcile_ports(
     let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.invalid.contains_key(*secret)).collect();
     // Those of Gateways come first, because the report is cut short and their status depends on it.
     let others = table.certificates.broken.iter().filter(|secret| !unusable.contains(secret));
-    now.gateways.unusable = unusable.iter().copied().chain(others).cloned().collect();
-    now.gateways.passwords = table.unusable_passwords();
-    now
+    status.gateways.unusable = unusable.iter().copied().chain(others).cloned().collect();
+    status.gateways.passwords = table.unusable_passwords();
+    status
 }
 
-async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut OpenPorts) -> io::Result<u16> {
-    if let Some(port) = open.get(&entry) {
+async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open_ports: &mut OpenPorts) -> io::Result<u16> {
+    if let Some(port) = open_ports.get(&entry) {
         return Ok(port.bound);
     }
 
     let task = Tasks::new(()).about(entry.transport.socket(entry.port).to_string());
     if entry.transport == Transport::Datagram {
-        let (port, at) = UdpPort::open(&shared_state.sockets, entry.port)?;
+        let (port, bound_port) = UdpPort::open(&shared_state.sockets, entry.port)?;
         let shared_state = shared_state.clone();
         let draining = shared_state.proxy.draining.subscribe();
         let (serving, drained) = oneshot::channel();
@@ -281,12 +289,12 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
             drop(serving);
             Ok(())
         });
-        open.insert(entry, OpenPort { bound: at, task, drained: Some(drained) });
-        return Ok(at);
+        open_ports.insert(entry, OpenPort { bound: bound_port, task, drained: Some(drained) });
+        return Ok(bound_port);
     }
 
     let (listener, registration) = shared_state.sockets.listen(entry.port)?;
-    let at = listener.local_addr()?.port();
+    let bound_port = listener.local_addr()?.port();
     let proxy = shared_state.proxy.clone();
 
     // Accepted connections inherit these options, so the kernel closes dead or stalled ones.
@@ -304,8 +312,8 @@ async fn ensure_open(shared_state: &Arc<Shared>, entry: ListenPort, open: &mut O
         let _registration = &registration;
         accept_loop(shared, listener.clone(), handler.clone())
     });
-    open.insert(entry, OpenPort { bound: at, task, drained: None });
-    Ok(at)
+    open_ports.insert(entry, OpenPort { bound: bound_port, task, drained: None });
+    Ok(bound_port)
 }
 
 async fn accept_loop(
@@ -346,9 +354,10 @@ async fn admit(
     // Registers the socket with this thread's runtime.
     let mut stream = TcpStream::from_std(stream?)?;
     // Limits apply to the real client behind a load balancer.
-    if (shared_state.relays)(client) {
-        let named = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;
-        client = named.ok_or_else(|| io::Error::other("missing PROXY protocol header"))?;
+    if (shared_state.trusted_proxies)(client) {
+        let reported_client =
+            timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream, client)).await?;
+        client = reported_client.ok_or_else(|| io::Error::other("missing PROXY protocol header"))?;
     }
 
     // A proxy in front carries the connections of many clients.

@@ -11,18 +11,18 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 /// accepted.
 pub type TrustedProxies = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
-const SHORTEST: &[u8] = b"PROXY UNKNOWN\r\n";
+const SHORTEST_HEADER: &[u8] = b"PROXY UNKNOWN\r\n";
 const LINE_BYTES_MAX: usize = 107;
 
 /// Reads exactly the header and returns the client address, or `None` if it is invalid. A header without an address, as
 /// in health checks, yields `relay`.
 pub async fn read_client_address(stream: &mut (impl AsyncRead + Unpin), relay: IpAddr) -> Option<IpAddr> {
-    let mut header = vec![0; SHORTEST.len()];
+    let mut header = vec![0; SHORTEST_HEADER.len()];
     stream.read_exact(&mut header).await.ok()?;
     if header.starts_with(v2::PROTOCOL_PREFIX) {
         header.push(stream.read_u8().await.ok()?);
-        let rest = u16::from_be_bytes([header[14], header[15]]);
-        stream.take(rest.into()).read_to_end(&mut header).await.ok()?;
+        let payload_length = u16::from_be_bytes([header[14], header[15]]);
+        stream.take(payload_length.into()).read_to_end(&mut header).await.ok()?;
     } else {
         while !header.ends_with(b"\n") && header.len() < LINE_BYTES_MAX {
             header.push(stream.read_u8().await.ok()?);
@@ -33,14 +33,14 @@ pub async fn read_client_address(stream: &mut (impl AsyncRead + Unpin), relay: I
     }
 
     Some(match HeaderResult::parse(&header) {
-        HeaderResult::V1(read) => match read.ok()?.addresses {
-            v1::Addresses::Tcp4(ends) => ends.source_address.into(),
-            v1::Addresses::Tcp6(ends) => ends.source_address.to_canonical(),
+        HeaderResult::V1(parsed) => match parsed.ok()?.addresses {
+            v1::Addresses::Tcp4(addresses) => addresses.source_address.into(),
+            v1::Addresses::Tcp6(addresses) => addresses.source_address.to_canonical(),
             v1::Addresses::Unknown => relay,
         },
-        HeaderResult::V2(read) => match read.map(|read| (read.command, read.addresses)).ok()? {
-            (v2::Command::Proxy, v2::Addresses::IPv4(ends)) => ends.source_address.into(),
-            (v2::Command::Proxy, v2::Addresses::IPv6(ends)) => ends.source_address.to_canonical(),
+        HeaderResult::V2(parsed) => match parsed.map(|parsed| (parsed.command, parsed.addresses)).ok()? {
+            (v2::Command::Proxy, v2::Addresses::IPv4(addresses)) => addresses.source_address.into(),
+            (v2::Command::Proxy, v2::Addresses::IPv6(addresses)) => addresses.source_address.to_canonical(),
             _ => relay,
         },
     })
@@ -62,7 +62,7 @@ mod tests {
         };
         check(b"PROXY TCP4 192.0.2.7 10.0.0.2 9 80\r\n", Some("192.0.2.7")).await;
         check(b"PROXY TCP6 2001:db8::7 ::1 9 80\r\n", Some("2001:db8::7")).await;
-        check(SHORTEST, Some("10.0.0.1")).await;
+        check(SHORTEST_HEADER, Some("10.0.0.1")).await;
         check(&binary(0x21, 12), Some("192.0.2.7")).await;
         check(&binary(0x20, 12), Some("10.0.0.1")).await;
         for bad in [&binary(0x21, 99)[..], &binary(0x21, 2), b"GET / HTTP/1.1\r\n", &[b'P'; 200], b""] {

@@ -39,13 +39,13 @@ impl Quota {
     /// Charges a connection to the namespace of a route (`KIND NAMESPACE/NAME`). False if that has used up its share.
     pub fn admit(&self, charge: &Charge, route: &str) -> bool {
         let namespace = route.split([' ', '/']).nth(1).unwrap_or_default();
-        let mut held = charge.0.lock();
-        if held.as_ref().is_some_and(|held| held.namespace == namespace) {
+        let mut current = charge.0.lock();
+        if current.as_ref().is_some_and(|current| current.namespace == namespace) {
             return true;
         }
 
         let mut counts = self.counts.lock();
-        let free = (self.capacity + usize::from(held.is_some())).saturating_sub(counts.total);
+        let free = (self.capacity + usize::from(current.is_some())).saturating_sub(counts.total);
         if counts.by_namespace.get(namespace).copied().unwrap_or(0) >= HELD_PER_FREE * free {
             return false;
         }
@@ -54,7 +54,7 @@ impl Quota {
         *counts.by_namespace.entry(namespace.to_owned()).or_default() += 1;
         // Releasing the earlier charge takes the same lock.
         drop(counts);
-        *held = Some(NamespaceCharge { namespace: namespace.to_owned(), counts: self.counts.clone() });
+        *current = Some(NamespaceCharge { namespace: namespace.to_owned(), counts: self.counts.clone() });
         true
     }
 }

@@ -38,12 +38,12 @@ impl Sockets {
     /// Takes the inherited socket of this type that is bound to `address`. The wildcard addresses of both families
     /// match each other.
     pub fn claim(&self, kind: SockType, address: SocketAddr) -> Option<OwnedFd> {
-        let is_wanted = |bound: SocketAddr| {
+        let is_same_address = |bound: SocketAddr| {
             let are_wildcards = bound.ip().is_unspecified() && address.ip().is_unspecified();
             bound.port() == address.port() && (bound.ip() == address.ip() || are_wildcards)
         };
         let matches =
-            |fd: &OwnedFd| getsockopt(fd, sockopt::SockType) == Ok(kind) && bound_to(fd).is_some_and(is_wanted);
+            |fd: &OwnedFd| getsockopt(fd, sockopt::SockType) == Ok(kind) && bound_to(fd).is_some_and(is_same_address);
         let inherited = &mut self.state().inherited;
         let index = inherited.iter().position(matches)?;
         Some(inherited.swap_remove(index))

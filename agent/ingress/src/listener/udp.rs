@@ -59,22 +59,22 @@ impl UdpPort {
     pub fn open(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
         let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
         let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
-        let at = socket.local_addr()?.port();
+        let bound_port = socket.local_addr()?.port();
         let _registration = sockets.register(&socket)?;
-        Ok((UdpPort { socket, _registration }, at))
+        Ok((UdpPort { socket, _registration }, bound_port))
     }
 
     /// Receives a datagram into `buffer`, and returns its length and endpoints.
     pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, UdpEndpoints)> {
         let mut control = nix::cmsg_space!(in6_pktinfo);
         let read = || {
-            let mut pieces = [IoSliceMut::new(buffer)];
+            let mut slices = [IoSliceMut::new(buffer)];
             let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
-                socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut control), MsgFlags::empty())?;
+                socket::recvmsg(self.socket.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
 
             let local = message.cmsgs()?.find_map(|cmsg| match cmsg {
-                ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
-                ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
+                ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
+                ControlMessageOwned::Ipv4PacketInfo(info) => Some(IpAddr::from(info.ipi_addr.s_addr.to_ne_bytes())),
                 _ => None,
             });
             let client = message.address.and_then(|from| {
@@ -90,15 +90,21 @@ impl UdpPort {
     }
 
     /// Sends without blocking. The datagram is dropped if the send buffer is full.
-    pub fn reply(&self, datagram: &[u8], ends: UdpEndpoints) -> nix::Result<usize> {
-        let send = |from: ControlMessage<'_>| {
-            let to = SockaddrStorage::from(ends.client);
-            socket::sendmsg(self.socket.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))
+    pub fn reply(&self, datagram: &[u8], endpoints: UdpEndpoints) -> nix::Result<usize> {
+        let send = |packet_info: ControlMessage<'_>| {
+            let destination = SockaddrStorage::from(endpoints.client);
+            socket::sendmsg(
+                self.socket.as_raw_fd(),
+                &[IoSlice::new(datagram)],
+                &[packet_info],
+                MsgFlags::empty(),
+                Some(&destination),
+            )
         };
-        match ends.local {
+        match endpoints.local {
             IpAddr::V6(ip) => {
-                let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: ip.octets() }, ipi6_ifindex: 0 };
-                send(ControlMessage::Ipv6PacketInfo(&from))
+                let packet_info = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: ip.octets() }, ipi6_ifindex: 0 };
+                send(ControlMessage::Ipv6PacketInfo(&packet_info))
             }
             IpAddr::V4(ip) => {
                 let local_address = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };

@@ -146,9 +146,11 @@ fn strip(headers: &mut HeaderMap, should_strip: impl Fn(&HeaderName) -> bool) {
     }
 
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let named = values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
-    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || should_strip(name)).cloned();
-    let names: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
+    let connection_options =
+        values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
+    let hop_by_hop =
+        headers.keys().filter(|name| is_hop_by_hop(name.as_str().as_bytes()) || should_strip(name)).cloned();
+    let names: Vec<HeaderName> = hop_by_hop.chain(connection_options.filter_map(|name| name.parse().ok())).collect();
     for name in names {
         headers.remove(name);
     }
@@ -156,8 +158,8 @@ fn strip(headers: &mut HeaderMap, should_strip: impl Fn(&HeaderName) -> bool) {
 
 /// Whether HTTP/2 is among these protocols.
 fn has_http2(protocols: &HeaderValue) -> bool {
-    let mut named = protocols.as_bytes().split(|byte| matches!(byte, b',' | b'/'));
-    named.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"h2c"))
+    let mut names = protocols.as_bytes().split(|byte| matches!(byte, b',' | b'/'));
+    names.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"h2c"))
 }
 
 /// The requested upgrade protocol, if any. h2c is ignored (RFC 9110, section 7.8), because later requests would bypass
@@ -166,16 +168,16 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(UPGRADE)?;
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let is_requested =
-        values.flat_map(|value| value.split(',')).any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
+        values.flat_map(|value| value.split(',')).any(|option| option.trim().eq_ignore_ascii_case("upgrade"));
     (is_requested && !has_http2(protocols)).then(|| protocols.clone())
 }
 
 /// Rewrites request headers for the pod. `host` is the requested host, including its port.
 pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) {
-    let takes_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
+    let accepts_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
     // The proxy responds to `Expect` itself when the pod first reads the body.
     strip(headers, |name| name == EXPECT || is_reserved(name.as_str().as_bytes()));
-    if takes_trailers {
+    if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
 
@@ -199,8 +201,8 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
 /// Removes a header, also where it is spelled with `_` for `-`.
 pub fn remove_spellings(headers: &mut HeaderMap, name: &str) {
     let fold = |letter: u8| if matches!(letter, b'_' | b'.') { b'-' } else { letter.to_ascii_lowercase() };
-    let found = headers.keys().filter(|spelling| spelling.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
-    for spelling in found.cloned().collect::<Vec<_>>() {
+    let spellings = headers.keys().filter(|spelling| spelling.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
+    for spelling in spellings.cloned().collect::<Vec<_>>() {
         headers.remove(spelling);
     }
 }

@@ -80,11 +80,18 @@ impl Drop for ResponseCounter<'_> {
 struct RouteDecision<'t> {
     table: &'t Table,
     site: &'t Site,
-    choice: &'t RouteRule,
+    rule: &'t RouteRule,
     /// `None` if all backend weights are zero.
     share: Option<&'t WeightedBackend>,
     /// Only for Ingresses with annotations.
     changes: Option<&'t Changes<'t>>,
+}
+
+/// The client's side of a protocol upgrade that the pod has yet to accept.
+struct PendingUpgrade {
+    on_upgrade: OnUpgrade,
+    charge: Charge,
+    idle_timeout: Duration,
 }
 
 /// A rule that forwards requests unchanged to one HTTP/1 backend.
@@ -97,7 +104,7 @@ pub struct PlainRoute<'t> {
 impl<'t> RouteDecision<'t> {
     /// The rule's filters, then the backend's.
     fn filters(&self) -> impl DoubleEndedIterator<Item = &'t Filters> + use<'t> {
-        std::iter::once(&self.choice.action.filters).chain(self.share.map(|share| &share.filters))
+        std::iter::once(&self.rule.action.filters).chain(self.share.map(|share| &share.filters))
     }
 
     fn upstream(&self, target: &Target, tls: Option<&BackendTls>, is_grpc: bool) -> Result<Upstream<'t>, LocalReply> {
@@ -122,8 +129,8 @@ impl<'t> RouteDecision<'t> {
 impl Proxy {
     /// Handles a request. Errors become responses.
     pub async fn serve(&self, origin: &ClientInfo, request: Request<ClientBody>) -> Response<ResponseBody> {
-        let reported = || Forwarded::read(request.headers(), &self.headers.forwarded_from);
-        let behind_proxy = origin.is_proxied.then(|| Box::new(origin.behind_proxy(reported())));
+        let read_forwarded = || Forwarded::read(request.headers(), &self.headers.forwarded_from);
+        let behind_proxy = origin.is_proxied.then(|| Box::new(origin.behind_proxy(read_forwarded())));
         let origin = behind_proxy.as_deref().unwrap_or(origin);
 
         let is_logged = tracing::enabled!(target: "access", tracing::Level::DEBUG);
@@ -150,8 +157,8 @@ impl Proxy {
                 }
             };
             let decision = self.admit(&table, site, rule.ok_or_else(|| no_rule(requested))?, (origin, requested))?;
-            route = &decision.choice.action.source;
-            if let Some(annotated) = &decision.choice.annotated {
+            route = &decision.rule.action.source;
+            if let Some(annotated) = &decision.rule.annotated {
                 // Boxed, so that other requests do not pay for the size of this future.
                 return Ok(Box::pin(self.serve_annotated(annotated, &decision, (origin, requested), request)).await);
             }
@@ -214,14 +221,14 @@ impl Proxy {
         let share = decision.share?;
         let no_filters = Filters::default();
         let service = share.target.as_ref()?;
-        let terms = &rule.action.terms;
+        let options = &rule.action.terms;
         let to = decision.upstream(service, share.tls.as_ref(), false).ok()?;
         let is_plain = rule.annotated.is_none()
             && rule.action.shares.len() == 1
             && decision.filters().all(|filters| *filters == no_filters)
-            && terms.whole_timeout.is_none()
+            && options.whole_timeout.is_none()
             && to.app_protocol == BackendProtocol::Http1;
-        is_plain.then_some(PlainRoute { service, to, terms })
+        is_plain.then_some(PlainRoute { service, to, terms: options })
     }
 
     async fn serve_annotated(
@@ -231,7 +238,7 @@ impl Proxy {
         (origin, target): (&ClientInfo, &RequestTarget),
         request: Request<ClientBody>,
     ) -> Response<ResponseBody> {
-        let &RouteDecision { table, site, choice: rule, .. } = decision;
+        let &RouteDecision { table, site, rule, .. } = decision;
         let behavior = &*annotated.behavior;
         let cors = behavior.cors.as_ref().map(|cors| (cors, CorsRequest::for_ingress(&request, cors)));
         // Browsers send no credentials with a preflight, so it comes before authentication.
@@ -260,7 +267,7 @@ impl Proxy {
             let check = Check { table, pool: &self.pool, matcher, site, rule, annotated, state, origin, request };
             let changes = Changes::decide(behavior, check).await?;
             let share = rule.action.shares.get(changes.backend);
-            let decision = RouteDecision { table, site, choice: rule, share, changes: Some(&changes) };
+            let decision = RouteDecision { table, site, rule, share, changes: Some(&changes) };
             self.apply_rule(&decision, (origin, target), Request::from_parts(head, body)).await
         };
 
@@ -276,56 +283,55 @@ impl Proxy {
         &self,
         table: &'t Table,
         site: &'t Site,
-        choice: &'t RouteRule,
+        rule: &'t RouteRule,
         (origin, requested): (&ClientInfo, &RequestTarget),
     ) -> Result<RouteDecision<'t>, LocalReply> {
-        if choice.is_denied {
+        if rule.is_denied {
             let message =
                 "this route has an access restriction that is not enforced here; see the events of its Ingress";
             return Err(LocalReply::new(StatusCode::FORBIDDEN, message));
         }
-        if !self.quota.admit(&origin.charge, &choice.action.source) {
+        if !self.quota.admit(&origin.charge, &rule.action.source) {
             let message = "this route's namespace has too many connections on this node; try again later";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
 
-        let is_forced = choice.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
-        let wants_https = is_forced || (site.has_tls && choice.action.terms.to_https && self.https_port.is_some());
+        let is_forced = rule.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
+        let wants_https = is_forced || (site.has_tls && rule.action.terms.to_https && self.https_port.is_some());
         // An ACME challenge comes before there is a certificate.
         if wants_https && origin.scheme == "http" && !requested.path.path().starts_with(CHALLENGES) {
-            let to = Redirect {
+            let to_https = Redirect {
                 scheme: Some("https".into()),
                 port: self.https_port.filter(|_| !origin.is_proxied),
                 status_code: Some(308),
                 ..Redirect::default()
             };
-            return Err(redirect(&to, choice, (origin, requested)));
+            return Err(redirect(&to_https, rule, (origin, requested)));
         }
 
-        Ok(RouteDecision { table, site, choice, share: filters::pick_weighted(&choice.action.shares), changes: None })
+        Ok(RouteDecision { table, site, rule, share: filters::pick_weighted(&rule.action.shares), changes: None })
     }
 
     /// Applies the selected rule.
     async fn apply_rule(
         &self,
         decision: &RouteDecision<'_>,
-        from: (&ClientInfo, &RequestTarget),
+        (origin, requested): (&ClientInfo, &RequestTarget),
         request: Request<ClientBody>,
     ) -> Result<Response<ResponseBody>, LocalReply> {
         let mut response = match decision.filters().find_map(|filters| filters.redirect.as_ref()) {
-            Some(to) => redirect(to, decision.choice, from).response(),
+            Some(filter) => redirect(filter, decision.rule, (origin, requested)).response(),
             None => {
-                let is_grpc = is_grpc(&request, decision.choice);
+                let is_grpc = is_grpc(&request, decision.rule);
                 let Some(WeightedBackend { target: Some(target), tls, .. }) = decision.share else {
                     // Clients of gRPC read 503 as UNAVAILABLE.
                     let status =
                         if is_grpc { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR };
                     return Err(LocalReply::new(status, "the route has no usable backend"));
                 };
-                let to = decision.upstream(target, tls.as_ref(), is_grpc)?;
-                self.forward(&to, decision, from, request)
-                    .await
-                    .inspect_err(|reply| log_failure(target, from.1, reply))?
+                let upstream = decision.upstream(target, tls.as_ref(), is_grpc)?;
+                let result = self.forward(&upstream, decision, (origin, requested), request).await;
+                result.inspect_err(|reply| log_failure(target, requested, reply))?
             }
         };
 
@@ -337,21 +343,21 @@ impl Proxy {
 
     async fn forward(
         &self,
-        to: &Upstream<'_>,
+        upstream: &Upstream<'_>,
         decision: &RouteDecision<'_>,
         (origin, requested): (&ClientInfo, &RequestTarget),
         mut request: Request<ClientBody>,
     ) -> Result<Response<ResponseBody>, LocalReply> {
-        let terms = &decision.choice.action.terms;
+        let options = &decision.rule.action.terms;
         let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        if length.is_some_and(|length| length > terms.body_bytes_max) {
-            return Err(body_too_large(terms));
+        if length.is_some_and(|length| length > options.body_bytes_max) {
+            return Err(body_too_large(options));
         }
 
         let protocol = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
-        let client = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
+        let upgrade = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
         let (mut parts, body) = request.into_parts();
-        let (body, progress) = Upload::new(body, terms.body_bytes_max);
+        let (body, progress) = Upload::new(body, options.body_bytes_max);
 
         headers::to_pod(&mut parts.headers, origin, &requested.raw_host);
         if let Some(protocol) = protocol {
@@ -363,38 +369,42 @@ impl Proxy {
         }
 
         let mut request = Request::from_parts(parts, body);
-        let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        if needs_buffering(&request, to.app_protocol) {
-            Box::pin(buffer(request.body_mut(), &progress, terms)).await?;
+        let mut deadline = options.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
+        if needs_buffering(&request, upstream.app_protocol) {
+            Box::pin(buffer(request.body_mut(), &progress, options)).await?;
         }
         // Upgraded connections are not mirrored.
-        if client.is_none() {
+        if upgrade.is_none() {
             self.mirror(decision, &mut request);
         }
 
-        let (mut response, mut busy) = tokio::select! {
+        let (mut response, mut in_flight) = tokio::select! {
             biased;
-            sent = self.send(&mut request, &progress, to, terms) => sent?,
-            Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(gateway_timeout(limit)),
+            result = self.send(&mut request, &progress, upstream, options) => result?,
+            Some(limit) = async { deadline.as_mut()?.await; options.whole_timeout } => {
+                return Err(gateway_timeout(limit));
+            }
         };
 
         let mut idle_timeout = self.upgrade_idle_timeout;
         if let Some(changes) = decision.changes {
-            changes.edit_response(&mut response, busy.pod.at, &decision.choice.when.path);
-            busy._slot.clone_from(&changes.slot);
+            changes.edit_response(&mut response, in_flight.pod.address, &decision.rule.when.path);
+            in_flight._slot.clone_from(&changes.slot);
             idle_timeout = idle_timeout.max(changes.behavior.read_timeout.unwrap_or_default());
         }
-        let client = client.map(|client| (client, origin.charge.clone(), idle_timeout));
-        Ok(to_client_response(response, busy, client, deadline))
+        let upgrade =
+            upgrade.map(|on_upgrade| PendingUpgrade { on_upgrade, charge: origin.charge.clone(), idle_timeout });
+        Ok(to_client_response(response, in_flight, upgrade, deadline))
     }
 
     fn mirror(&self, decision: &RouteDecision<'_>, request: &mut Request<Upload>) {
         let mirrors = decision.filters().flat_map(|filters| &filters.mirrors);
         for sampled in mirrors.filter(|candidate| mirror::is_sampled(candidate)) {
-            if let Ok(to) = decision.upstream(&sampled.target, sampled.tls.as_ref(), is_grpc(request, decision.choice))
-                && let Some(pod) = self.pool.next(&to.backend.endpoints, &[], to.tls)
+            if let Ok(upstream) =
+                decision.upstream(&sampled.target, sampled.tls.as_ref(), is_grpc(request, decision.rule))
+                && let Some(pod) = self.pool.next(&upstream.backend.endpoints, &[], upstream.tls)
             {
-                self.mirrors.copy(request, pod, to.app_protocol);
+                self.mirrors.copy(request, pod, upstream.app_protocol);
             }
         }
     }
@@ -404,31 +414,32 @@ impl Proxy {
         &self,
         request: &mut Request<Upload>,
         progress: &Progress,
-        to: &Upstream<'_>,
-        terms: &ProxyOptions,
+        upstream: &Upstream<'_>,
+        options: &ProxyOptions,
     ) -> Result<(Response<PodBody>, InFlightGuard), LocalReply> {
         let mut attempts = Attempts::new(request.method().is_idempotent() && request.body().is_repeatable());
         let uri = request.uri().clone();
         loop {
-            let busy = attempts.next_pod(&self.pool, to)?;
-            let attempt = busy.pod.outcomes.begin();
-            let sent =
-                progress.with_idle_timeout(terms.answer_timeout, pin!(busy.pod.send(request, to.app_protocol))).await;
-            let error = match sent {
+            let in_flight = attempts.next_pod(&self.pool, upstream)?;
+            let attempt = in_flight.pod.outcomes.begin();
+            let result = progress
+                .with_idle_timeout(options.answer_timeout, pin!(in_flight.pod.send(request, upstream.app_protocol)))
+                .await;
+            let error = match result {
                 Some(Ok(response)) => {
                     attempt.finish(Some(response.status()), uri.path());
-                    return Ok((response, busy));
+                    return Ok((response, in_flight));
                 }
                 Some(Err(error)) => error,
-                None => SendError::TimedOut(terms.answer_timeout),
+                None => SendError::TimedOut(options.answer_timeout),
             };
 
             if let Some(fault) = progress.fault() {
                 attempt.discard();
-                return Err(body_failed(fault, terms));
+                return Err(body_failed(fault, options));
             }
             attempt.finish(None, uri.path());
-            attempts.failed(&busy.pod, error, to)?;
+            attempts.failed(&in_flight.pod, error, upstream)?;
         }
     }
 }
@@ -444,10 +455,11 @@ fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget
     // A client may reuse a connection for any name in the certificate, but a listener serves only connections whose
     // SNI selected it.
     let other_name = origin.server_name.as_ref().filter(|name| **name != requested.host);
-    let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
+    let is_other_site =
+        |sni_site: &Site| !std::ptr::eq(sni_site, site) && sni_site.protocol.or(site.protocol).is_some();
     if matches!(site.protocol, Some(Protocol::Tls | Protocol::TlsTerminated))
         || !table.certificates.trust.admits(site, &origin.client_cert)
-        || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
+        || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other_site))
     {
         return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "this host requires a separate connection"));
     }
@@ -466,23 +478,23 @@ fn is_grpc<B>(request: &Request<B>, rule: &RouteRule) -> bool {
     matches!(suffix, [] | [b'+' | b';' | b' ', ..]) || rule.action.source.starts_with("GRPCRoute ")
 }
 
-fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
-    let path = filters::path(&requested.path, &choice.path, to.path.as_ref());
-    let location = filters::location(to, (origin.scheme, &requested.host, origin.port), &path);
-    let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
+fn redirect(filter: &Redirect, rule: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
+    let path = filters::path(&requested.path, &rule.path, filter.path.as_ref());
+    let location = filters::location(filter, (origin.scheme, &requested.host, origin.port), &path);
+    let status = filter.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
     LocalReply::redirect(status, location)
 }
 
-fn body_too_large(terms: &ProxyOptions) -> LocalReply {
-    let bytes = terms.body_bytes_max;
+fn body_too_large(options: &ProxyOptions) -> LocalReply {
+    let bytes = options.body_bytes_max;
     let limit = if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
     let message = format!("the request body exceeds the limit of {limit}");
     LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
-fn body_failed(fault: BodyFault, terms: &ProxyOptions) -> LocalReply {
+fn body_failed(fault: BodyFault, options: &ProxyOptions) -> LocalReply {
     match fault {
-        BodyFault::TooLong => body_too_large(terms),
+        BodyFault::TooLong => body_too_large(options),
         BodyFault::Broken => bad_request("the request body is incomplete or has invalid chunks"),
     }
 }
@@ -500,10 +512,10 @@ fn needs_buffering(request: &Request<Upload>, protocol: BackendProtocol) -> bool
     }
 }
 
-async fn buffer(body: &mut Upload, progress: &Progress, terms: &ProxyOptions) -> Result<(), LocalReply> {
-    let limit = terms.whole_timeout.unwrap_or(ProxyOptions::TIMEOUT_MAX);
-    match tokio::time::timeout(limit, progress.with_idle_timeout(terms.answer_timeout, pin!(body.buffer()))).await {
-        Ok(Some(outcome)) => outcome.map_err(|fault| body_failed(fault, terms)),
+async fn buffer(body: &mut Upload, progress: &Progress, options: &ProxyOptions) -> Result<(), LocalReply> {
+    let limit = options.whole_timeout.unwrap_or(ProxyOptions::TIMEOUT_MAX);
+    match tokio::time::timeout(limit, progress.with_idle_timeout(options.answer_timeout, pin!(body.buffer()))).await {
+        Ok(Some(outcome)) => outcome.map_err(|fault| body_failed(fault, options)),
         Ok(None) | Err(_) => {
             Err(LocalReply::new(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))
         }
@@ -525,9 +537,9 @@ fn rewrite_request(
         if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
             headers.insert(HOST, host);
         }
-        if let Some(new) = &rewrite.path {
-            let new = filters::path(&requested.path, &decision.choice.path, Some(new));
-            path = new.parse().map_err(|_| bad_request("the path cannot be rewritten"))?;
+        if let Some(new_path) = &rewrite.path {
+            let new_path = filters::path(&requested.path, &decision.rule.path, Some(new_path));
+            path = new_path.parse().map_err(|_| bad_request("the path cannot be rewritten"))?;
         }
     }
     Ok(path.into())
@@ -536,8 +548,8 @@ fn rewrite_request(
 /// Converts a pod's response for the client. After an upgrade, tunnels the two connections.
 fn to_client_response(
     mut response: Response<PodBody>,
-    busy: InFlightGuard,
-    client: Option<(OnUpgrade, Charge, Duration)>,
+    in_flight: InFlightGuard,
+    client: Option<PendingUpgrade>,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 ) -> Response<ResponseBody> {
     let protocol =
@@ -545,17 +557,17 @@ fn to_client_response(
     headers::to_client(response.headers_mut());
     *response.version_mut() = Version::default();
 
-    let Some((protocol, (client, charge, idle_timeout))) = protocol.zip(client) else {
-        return response.map(|body| ResponseBody::Streamed { body, deadline, _busy: busy, _visit: None });
+    let Some((protocol, PendingUpgrade { on_upgrade, charge, idle_timeout })) = protocol.zip(client) else {
+        return response.map(|body| ResponseBody::Streamed { body, deadline, _in_flight: in_flight, _activity: None });
     };
 
     headers::set_upgrade(response.headers_mut(), protocol);
     let (head, body) = response.into_parts();
     tokio::spawn(async move {
-        if let (Ok(client), PodBody::Upgraded(pod)) = (client.await, body) {
+        if let (Ok(client), PodBody::Upgraded(pod)) = (on_upgrade.await, body) {
             tunnel::run(TokioIo::new(client), pod.stream, pod.input.bytes, idle_timeout).await;
         }
-        drop((busy, charge));
+        drop((in_flight, charge));
     });
     Response::from_parts(head, ResponseBody::Local(None))
 }

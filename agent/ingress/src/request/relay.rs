@@ -86,8 +86,8 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         client.input.bytes.advance(request.length);
         let counter = proxy.count_response();
         let mut exchange = Exchange { proxy, method: routable.request.method(), hsts, request, output: &mut output };
-        let (mut response, _busy) = match exchange.run(&route, target.path.path(), &mut client).await? {
-            Ok((response, busy)) => (response, Some(busy)),
+        let (mut response, _in_flight) = match exchange.run(&route, target.path.path(), &mut client).await? {
+            Ok((response, in_flight)) => (response, Some(in_flight)),
             Err(reply) => {
                 log_failure(route.service, target, &reply);
                 (exchange.fail(&reply), None)
@@ -115,15 +115,15 @@ impl Exchange<'_> {
         let limit = route.terms.answer_timeout;
         let mut attempts = Attempts::new(self.method.is_idempotent());
         loop {
-            let busy = match attempts.next_pod(&self.proxy.pool, &route.to) {
-                Ok(busy) => busy,
+            let in_flight = match attempts.next_pod(&self.proxy.pool, &route.to) {
+                Ok(in_flight) => in_flight,
                 Err(reply) => return Ok(Err(reply)),
             };
 
-            let attempt = busy.pod.outcomes.begin();
-            let sent = {
+            let attempt = in_flight.pod.outcomes.begin();
+            let result = {
                 let deadline = Instant::now() + limit;
-                let mut pending = pin!(self.send(&busy.pod));
+                let mut pending = pin!(self.send(&in_flight.pod));
                 poll_fn(|cx| {
                     if let Poll::Ready(outcome) = pending.as_mut().poll(cx) {
                         return Poll::Ready(io::Result::Ok(outcome));
@@ -134,12 +134,12 @@ impl Exchange<'_> {
                 .await?
             };
 
-            attempt.finish(sent.as_ref().ok().map(|response| response.status), path);
-            let error = match sent {
-                Ok(response) => return Ok(Ok((response, busy))),
+            attempt.finish(result.as_ref().ok().map(|response| response.status), path);
+            let error = match result {
+                Ok(response) => return Ok(Ok((response, in_flight))),
                 Err(error) => error,
             };
-            if let Err(reply) = attempts.failed(&busy.pod, error, &route.to) {
+            if let Err(reply) = attempts.failed(&in_flight.pod, error, &route.to) {
                 return Ok(Err(reply));
             }
         }
@@ -148,21 +148,18 @@ impl Exchange<'_> {
     async fn send(&mut self, pod: &PodEndpoint) -> Result<Relayed, SendError> {
         let mut connection = pod.http1_connection(CONNECT_TIMEOUT).await?;
         let is_reused = connection.is_reused;
-        let failed = |error| SendError::of_exchange(&error, is_reused);
-        connection.stream.write_all(self.output).await.map_err(failed)?;
-        connection.stream.flush().await.map_err(failed)?;
+        let to_send_error = |error| SendError::of_exchange(&error, is_reused);
+        connection.stream.write_all(self.output).await.map_err(to_send_error)?;
+        connection.stream.flush().await.map_err(to_send_error)?;
 
         let method = self.method;
         let rewrite = |head: &Head<'_>| {
             self.request.is_last |= *self.proxy.draining.borrow();
-            Ok((
-                head.status,
-                head.framing,
-                simple::write_head(self.output, head, method, self.request.is_last, self.hsts),
-            ))
+            let is_chunked = simple::write_head(self.output, head, method, self.request.is_last, self.hsts);
+            Ok((head.status, head.framing, is_chunked))
         };
         let (status, framing, is_chunked) =
-            read_head(&mut connection.stream, &mut connection.input, method, rewrite).await.map_err(failed)?;
+            read_head(&mut connection.stream, &mut connection.input, method, rewrite).await.map_err(to_send_error)?;
         Ok(Relayed { status, body: PodBody::http1(connection, framing, pod.idle(), None), is_chunked })
     }
 

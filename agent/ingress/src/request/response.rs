@@ -20,17 +20,17 @@ pub enum ResponseBody {
         body: PodBody,
         /// The route's deadline for the body.
         deadline: Option<Pin<Box<tokio::time::Sleep>>>,
-        _busy: InFlightGuard,
-        _visit: Option<ActivityGuard>,
+        _in_flight: InFlightGuard,
+        _activity: Option<ActivityGuard>,
     },
     Local(Option<Bytes>),
 }
 
 impl ResponseBody {
     /// Marks the request as in flight until the body has been sent.
-    pub fn with_guard(mut self, visit: Option<ActivityGuard>) -> ResponseBody {
-        if let ResponseBody::Streamed { _visit: held, .. } = &mut self {
-            *held = visit;
+    pub fn with_guard(mut self, guard: Option<ActivityGuard>) -> ResponseBody {
+        if let ResponseBody::Streamed { _activity: slot, .. } = &mut self {
+            *slot = guard;
         }
         self
     }

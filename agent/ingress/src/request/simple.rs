@@ -178,7 +178,7 @@ pub fn write_head(
     extend(output, [b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", head.reason.as_bytes(), b"\r\n"]);
 
     let connection = head.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("connection"));
-    let named: Vec<_> =
+    let connection_options: Vec<_> =
         connection.flat_map(|field| list(field.value)).filter(|name| !headers::is_hop_by_hop(name)).collect();
     let mut has_date = false;
     for field in head.fields {
@@ -186,7 +186,7 @@ pub fn write_head(
         let name = write_field(output, field);
         if name == b"content-length"
             || headers::is_hop_by_hop(name)
-            || named.iter().any(|option| option.eq_ignore_ascii_case(name))
+            || connection_options.iter().any(|option| option.eq_ignore_ascii_case(name))
         {
             output.truncate(start);
         } else {

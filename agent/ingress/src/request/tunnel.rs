@@ -12,18 +12,18 @@ use crate::listener::activity::Activity;
 
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// `early` holds the bytes that arrived with the pod's response.
+/// `initial_bytes` holds the bytes that arrived with the pod's response.
 pub async fn run(
     client: impl AsyncRead + AsyncWrite,
     pod: impl AsyncRead + AsyncWrite,
-    early: BytesMut,
+    initial_bytes: BytesMut,
     idle_timeout: Duration,
 ) {
     let (from_client, to_client) = tokio::io::split(client);
     let (from_pod, to_pod) = tokio::io::split(pod);
     // A copy, which releases the read buffer.
-    let from_pod = io::Cursor::new(early.to_vec()).chain(from_pod);
-    drop(early);
+    let from_pod = io::Cursor::new(initial_bytes.to_vec()).chain(from_pod);
+    drop(initial_bytes);
 
     let activity = Activity::new();
     let copies = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
@@ -35,18 +35,18 @@ pub async fn run(
 }
 
 async fn copy(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
     activity: &Arc<Activity>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let length = from.read(&mut buffer).await?;
+        let length = reader.read(&mut buffer).await?;
         if length == 0 {
-            return to.shutdown().await;
+            return writer.shutdown().await;
         }
         drop(activity.begin());
-        to.write_all(&buffer[..length]).await?;
-        to.flush().await?;
+        writer.write_all(&buffer[..length]).await?;
+        writer.flush().await?;
     }
 }

@@ -28,7 +28,7 @@ pub struct Upload {
     buffered: Bytes,
     source: Source,
     /// Bytes remaining under the size limit.
-    left: u64,
+    remaining_bytes: u64,
     pub progress: Progress,
     taps: Vec<TeeSender>,
 }
@@ -90,9 +90,12 @@ impl Progress {
 }
 
 impl Upload {
-    fn of(source: Source, left: u64) -> (Upload, Progress) {
+    fn of(source: Source, remaining_bytes: u64) -> (Upload, Progress) {
         let progress = Progress((!matches!(source, Source::None)).then(Arc::default));
-        (Upload { buffered: Bytes::new(), source, left, progress: progress.clone(), taps: Vec::new() }, progress)
+        (
+            Upload { buffered: Bytes::new(), source, remaining_bytes, progress: progress.clone(), taps: Vec::new() },
+            progress,
+        )
     }
 
     /// Wraps a body with a size limit.
@@ -152,12 +155,12 @@ impl Upload {
 
 /// A request with the same method, URI and headers.
 pub fn with_head_of<A, B>(request: &Request<A>, body: B) -> Request<B> {
-    let mut new = Request::new(body);
-    *new.method_mut() = request.method().clone();
-    *new.uri_mut() = request.uri().clone();
-    *new.headers_mut() = request.headers().clone();
-    *new.extensions_mut() = request.extensions().clone();
-    new
+    let mut copy = Request::new(body);
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
+    *copy.extensions_mut() = request.extensions().clone();
+    copy
 }
 
 impl Body for Upload {
@@ -190,8 +193,8 @@ impl Body for Upload {
         }
 
         let length = frame.data_ref().map_or(0, |data| data.remaining() as u64);
-        match self.left.checked_sub(length) {
-            Some(left) => self.left = left,
+        match self.remaining_bytes.checked_sub(length) {
+            Some(remaining_bytes) => self.remaining_bytes = remaining_bytes,
             None => {
                 self.progress.record(Some(BodyFault::TooLong));
                 return Poll::Ready(Some(Err("the body is longer than the Ingress allows".into())));

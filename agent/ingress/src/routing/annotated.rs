@@ -62,19 +62,19 @@ impl Annotated {
         }
 
         let mut searches = Vec::new();
-        for (at, canary) in (1..).zip(&self.canaries) {
+        for (index, canary) in (1..).zip(&self.canaries) {
             if let Canary { header: Some(name), header_value: None, header_pattern: Some(pattern), .. } = canary
                 && let Some(value) = headers.get(name)
-                && is_ready(at)
+                && is_ready(index)
             {
-                searches.push((at, pattern.clone(), value.clone()));
+                searches.push((index, pattern.clone(), value.clone()));
             }
         }
 
         let search = move |budget: &mut Budget| {
-            for (at, pattern, value) in &searches {
+            for (index, pattern, value) in &searches {
                 if budget.is_match(pattern, value.as_bytes())? {
-                    return Ok(Some(*at));
+                    return Ok(Some(*index));
                 }
             }
             Ok(None)
@@ -91,13 +91,14 @@ impl Annotated {
     ) -> usize {
         let affinity =
             self.behavior.affinity.as_ref().filter(|affinity| affinity.covers_canaries && !self.canaries.is_empty());
-        let has_session =
-            |at: &usize| affinity.is_some_and(|affinity| session_pod(affinity, headers, endpoints(*at)).is_some());
-        let is_chosen = |at: &usize| {
-            let canary = &self.canaries[at - 1];
+        let has_session = |index: &usize| {
+            affinity.is_some_and(|affinity| session_pod(affinity, headers, endpoints(*index)).is_some())
+        };
+        let is_chosen = |index: &usize| {
+            let canary = &self.canaries[index - 1];
             let by_weight = || rand::random_range(0..canary.weight_total) < canary.weight;
-            !endpoints(*at).is_empty()
-                && is_canary_requested(canary, headers, by_pattern == Some(*at)).unwrap_or_else(by_weight)
+            !endpoints(*index).is_empty()
+                && is_canary_requested(canary, headers, by_pattern == Some(*index)).unwrap_or_else(by_weight)
         };
 
         let count = self.canaries.len();
@@ -112,14 +113,18 @@ pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
 
 /// Whether a request selects or rejects a canary by a header, or else by a cookie.
 fn is_canary_requested(canary: &Canary, headers: &HeaderMap, has_pattern: bool) -> Option<bool> {
-    let word = |value: &[u8]| [&b"never"[..], b"always"].iter().position(|word| *word == value).map(|at| at == 1);
+    let parse_keyword = |value: &[u8]| match value {
+        b"always" => Some(true),
+        b"never" => Some(false),
+        _ => None,
+    };
     let header = canary.header.as_ref().and_then(|name| headers.get(name)).map(HeaderValue::as_bytes);
     let by_header = header.and_then(|value| match (&canary.header_value, &canary.header_pattern) {
-        (Some(wanted), _) => (wanted.as_bytes() == value).then_some(true),
+        (Some(expected), _) => (expected.as_bytes() == value).then_some(true),
         (None, Some(_)) => has_pattern.then_some(true),
-        (None, None) => word(value),
+        (None, None) => parse_keyword(value),
     });
-    by_header.or_else(|| word(cookie(headers, canary.cookie.as_ref()?)?))
+    by_header.or_else(|| parse_keyword(cookie(headers, canary.cookie.as_ref()?)?))
 }
 
 fn fnv1a(start: u64, bytes: &[u8]) -> u64 {
@@ -148,16 +153,16 @@ pub fn hashed_pod(key: &[u8], pods: &[SocketAddr]) -> Option<SocketAddr> {
 
 /// The pod that the request's cookie names.
 pub fn session_pod(affinity: &Affinity, headers: &HeaderMap, pods: &[SocketAddr]) -> Option<SocketAddr> {
-    let wanted = u64::from_str_radix(str::from_utf8(cookie(headers, &affinity.cookie)?).ok()?, 16).ok()?;
+    let session_hash = u64::from_str_radix(str::from_utf8(cookie(headers, &affinity.cookie)?).ok()?, 16).ok()?;
     let key = hash_key(affinity.cookie.as_bytes());
-    pods.iter().copied().find(|pod| hash(key, pod) == wanted)
+    pods.iter().copied().find(|pod| hash(key, pod) == session_hash)
 }
 
 /// The whole segments that a rule's path begins with, before any regular expression.
 fn cookie_path(path: &str) -> &str {
     let (literal, rest) = path.split_at(path.find(|character| "([{.*+?|$\\".contains(character)).unwrap_or(path.len()));
-    let is_whole = rest.is_empty() || rest.starts_with("(/");
-    if is_whole { literal.trim_end_matches('/') } else { literal.rsplit_once('/').unwrap_or_default().0 }
+    let ends_at_segment = rest.is_empty() || rest.starts_with("(/");
+    if ends_at_segment { literal.trim_end_matches('/') } else { literal.rsplit_once('/').unwrap_or_default().0 }
 }
 
 /// The `Set-Cookie` value that leads to a pod. `path` is that of the rule.

@@ -6,7 +6,7 @@
 use percent_encoding::percent_decode_str;
 
 /// Characters that make a path a regular expression or a glob for other controllers.
-const PATTERN: [char; 9] = ['(', '[', '{', '*', '+', '?', '|', '$', '\\'];
+const PATTERN_CHARACTERS: [char; 9] = ['(', '[', '{', '*', '+', '?', '|', '$', '\\'];
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum DeniedPath {
@@ -21,7 +21,7 @@ pub enum DeniedPath {
 
 impl DeniedPath {
     pub fn new(path: &str, path_type: &str) -> DeniedPath {
-        if !path.contains(PATTERN) {
+        if !path.contains(PATTERN_CHARACTERS) {
             return match path_type {
                 "Exact" => DeniedPath::Exact(normalize(path)),
                 "Prefix" => DeniedPath::Below(normalize(path)),
@@ -34,8 +34,8 @@ impl DeniedPath {
 
     /// Every path that a regular expression could match.
     pub fn of_regex(path: &str) -> DeniedPath {
-        let (literal, rest) = path
-            .split_at(path.find(|character| character == '.' || PATTERN.contains(&character)).unwrap_or(path.len()));
+        let is_special = |character: char| character == '.' || PATTERN_CHARACTERS.contains(&character);
+        let (literal, rest) = path.split_at(path.find(is_special).unwrap_or(path.len()));
         let mut literal = literal.chars();
         // These make the character before them optional.
         if rest.starts_with(['*', '?', '{']) {
@@ -66,7 +66,7 @@ impl DeniedPath {
 /// A path as NGINX matches it: decoded, and with repeated slashes merged.
 pub fn decoded(path: &str) -> Vec<u8> {
     let mut bytes: Vec<u8> = percent_decode_str(path).collect();
-    bytes.dedup_by(|a, b| *a == b'/' && *b == b'/');
+    bytes.dedup_by(|byte, previous| *byte == b'/' && *previous == b'/');
     bytes
 }
 

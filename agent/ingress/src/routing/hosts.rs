@@ -14,12 +14,12 @@ pub fn key(host: &str) -> &str {
 
 /// The lookup keys for a host, most specific first.
 pub fn keys(host: &str) -> impl Iterator<Item = &str> + Clone {
-    [host].into_iter().chain(host.match_indices('.').map(move |(at, _)| &host[at..])).chain([""])
+    [host].into_iter().chain(host.match_indices('.').map(move |(dot, _)| &host[dot..])).chain([""])
 }
 
 /// Like [`keys`], for Ingress wildcards, which match only one label.
 pub fn single_label_keys(host: &str) -> [&str; 3] {
-    [host, host.find('.').map_or("", |at| &host[at..]), ""]
+    [host, host.find('.').map_or("", |dot| &host[dot..]), ""]
 }
 
 /// The rule's host, in lower case.

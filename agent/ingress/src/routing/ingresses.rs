@@ -53,16 +53,16 @@ type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Setti
 /// Restores the backends that servers hide from older agents. Hosts are never taken from the annotation, because an
 /// older server passes on whatever a user wrote there.
 fn restore_full_spec(ingress: &Ingress) -> Cow<'_, Ingress> {
-    let full = ingress.metadata.annotations.as_ref().and_then(|annotations| annotations.get(FULL_SPEC));
-    let Some(full) = full.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {
+    let full_spec = ingress.metadata.annotations.as_ref().and_then(|annotations| annotations.get(FULL_SPEC));
+    let Some(full_spec) = full_spec.and_then(|json| skiff_json::from_str::<IngressSpec>(json).ok()) else {
         return Cow::Borrowed(ingress);
     };
 
     let mut ingress = ingress.clone();
     if let Some(spec) = &mut ingress.spec {
-        spec.default_backend = full.default_backend;
-        for (to, full_rule) in spec.rules.iter_mut().flatten().zip(full.rules.into_iter().flatten()) {
-            to.http = full_rule.http;
+        spec.default_backend = full_spec.default_backend;
+        for (rule, full_rule) in spec.rules.iter_mut().flatten().zip(full_spec.rules.into_iter().flatten()) {
+            rule.http = full_rule.http;
         }
     }
     Cow::Owned(ingress)
@@ -72,7 +72,7 @@ fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
     let mut canaries = Canaries::new();
     for source in sources.iter().filter(|source| source.settings.canary.is_some()) {
         for (host, paths) in &source.paths {
-            let backends = paths.iter().map(|path| (Some(text(path)), &path.backend));
+            let backends = paths.iter().map(|path| (Some(path_text(path)), &path.backend));
             for (path, backend) in backends.chain(source.default_backend().map(|backend| (None, backend))) {
                 canaries.entry((source.namespace, host, path)).or_default().push((&source.settings, backend));
             }
@@ -81,7 +81,7 @@ fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
     canaries
 }
 
-fn text(path: &HTTPIngressPath) -> &str {
+fn path_text(path: &HTTPIngressPath) -> &str {
     path.path.as_deref().unwrap_or("/")
 }
 
@@ -94,7 +94,7 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
 
     let mut claims = Vec::new();
     for source in &sources {
-        let created = source.ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
+        let created = source.ingress.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let times = ClaimTimes::new(created, source.annotation(CLAIMED_AT));
         claims.extend(source.paths.keys().map(|host| (times.since(host), source, host.as_str())));
     }
@@ -102,26 +102,28 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
 
     let mut owners = Owners::default();
     let mut hosts = BTreeMap::new();
-    let mut twins = Vec::new();
+    let mut aliases = Vec::new();
     for (since, source, host) in claims {
         let share_with = source.annotation(SHARE_WITH).unwrap_or_default();
         let claim = HostClaim { host, namespace: source.namespace, is_gateway: false, share_with };
         if let Ok(tenant) = owners.claim(claim) {
-            let first = || Host { tenant, paths: HostRules::new(since), ..Host::default() };
-            source.add_to(hosts.entry(key(host)).or_insert_with(first), host, &canaries);
-            twins.extend(source.www_twin(host).filter(|_| tenant == source.namespace).map(|twin| (twin, source, host)));
+            let new_host = || Host { tenant, paths: HostRules::new(since), ..Host::default() };
+            source.add_to(hosts.entry(key(host)).or_insert_with(new_host), host, &canaries);
+            aliases.extend(
+                source.www_alias(host).filter(|_| tenant == source.namespace).map(|alias| (alias, source, host)),
+            );
         }
     }
 
-    for (twin, source, host) in &twins {
-        if owners.owner(twin).is_none_or(|owner| owner == source.namespace) && !hosts.contains_key(twin.as_str()) {
-            let to = Template(vec![Piece::Scheme, Piece::Text(format!("://{host}")), Piece::RequestUri]);
+    for (alias, source, host) in &aliases {
+        if owners.owner(alias).is_none_or(|owner| owner == source.namespace) && !hosts.contains_key(alias.as_str()) {
+            let location = Template(vec![Piece::Scheme, Piece::Text(format!("://{host}")), Piece::RequestUri]);
             // This is no claim, so it yields to any Gateway that names the host.
             let mut paths = HostRules::new(i64::MAX - 1);
-            Arc::make_mut(&mut paths).add(source.redirect(Match::default(), (308, to)));
+            Arc::make_mut(&mut paths).add(source.redirect(Match::default(), (308, location)));
             let (has_tls, secrets) =
                 hosts.get(*host).map(|entry| (entry.has_tls, entry.secrets.clone())).unwrap_or_default();
-            hosts.insert(twin, Host { tenant: source.namespace, has_tls, secrets, paths });
+            hosts.insert(alias, Host { tenant: source.namespace, has_tls, secrets, paths });
         }
     }
 
@@ -173,9 +175,9 @@ impl<'i> Source<'i> {
     }
 
     /// The host with `www.` added or removed, if that should redirect here.
-    fn www_twin(&self, host: &str) -> Option<String> {
-        let is_wanted = self.settings.redirect_www && !host.is_empty() && !host.starts_with('*');
-        is_wanted.then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
+    fn www_alias(&self, host: &str) -> Option<String> {
+        let should_redirect = self.settings.redirect_www && !host.is_empty() && !host.starts_with('*');
+        should_redirect.then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
     }
 
     fn action(&self, shares: Vec<WeightedBackend>) -> Arc<Action> {
@@ -193,7 +195,9 @@ impl<'i> Source<'i> {
         let is_guest = merged.tenant != self.namespace;
         merged.has_tls |= self.tls.contains_key(host);
         let secret = self.tls.get(host).copied().flatten().map(|name| format!("{}/{name}", self.namespace));
-        merged.secrets.extend(secret.filter(|new| merged.secrets.len() < SECRETS_MAX && !merged.secrets.contains(new)));
+        merged
+            .secrets
+            .extend(secret.filter(|secret| merged.secrets.len() < SECRETS_MAX && !merged.secrets.contains(secret)));
         if self.settings.canary.is_some() {
             return;
         }
@@ -204,9 +208,9 @@ impl<'i> Source<'i> {
             Arc::new(RouteRule { action: self.action(Vec::new()), is_denied: true, is_guest, ..RouteRule::default() })
         };
         if let Some(scope) = self.settings.denial.as_ref().map(|denial| denial.scope) {
-            let closed = own_paths.map(|path| self.restricted_path(path));
-            let closed = closed.chain((scope == Scope::Hosts && !is_guest).then_some(DeniedPath::All));
-            paths.restricted.extend(closed.map(|path| (path, denial())));
+            let denied_paths = own_paths.map(|path| self.restricted_path(path));
+            let denied_paths = denied_paths.chain((scope == Scope::Hosts && !is_guest).then_some(DeniedPath::All));
+            paths.restricted.extend(denied_paths.map(|path| (path, denial())));
             if self.default_backend().is_some() && (!is_guest || paths.default.is_none()) {
                 paths.default = Some(denial());
             }
@@ -214,7 +218,7 @@ impl<'i> Source<'i> {
         }
 
         let rule = |path: Option<&HTTPIngressPath>, backend| {
-            let canaries = canaries.get(&(self.namespace, host, path.map(text))).map_or(&[][..], Vec::as_slice);
+            let canaries = canaries.get(&(self.namespace, host, path.map(path_text))).map_or(&[][..], Vec::as_slice);
             self.rule(path, backend, canaries).map(|rule| Arc::new(RouteRule { is_guest, ..rule }))
         };
         paths.default = paths.default.take().or_else(|| rule(None, self.default_backend()?));
@@ -239,9 +243,9 @@ impl<'i> Source<'i> {
     }
 
     fn restricted_path(&self, path: &HTTPIngressPath) -> DeniedPath {
-        match self.settings.pattern(text(path), &path.path_type) {
-            Some(_) => DeniedPath::of_regex(text(path)),
-            None => DeniedPath::new(literal_path(text(path), &path.path_type), &path.path_type),
+        match self.settings.pattern(path_text(path), &path.path_type) {
+            Some(_) => DeniedPath::of_regex(path_text(path)),
+            None => DeniedPath::new(literal_path(path_text(path), &path.path_type), &path.path_type),
         }
     }
 
@@ -252,7 +256,7 @@ impl<'i> Source<'i> {
         backend: &IngressBackend,
         canaries: &[(&Settings, &IngressBackend)],
     ) -> Option<RouteRule> {
-        let (path, kind) = path.map_or(("", ""), |path| (text(path), path.path_type.as_str()));
+        let (path, path_type) = path.map_or(("", ""), |path| (path_text(path), path.path_type.as_str()));
         let mut behavior = self.behavior.clone();
         // cert-manager can add its challenge to the Ingress itself, and the CA must reach that as it is.
         let is_token = |token: &str| token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
@@ -266,7 +270,7 @@ impl<'i> Source<'i> {
             Arc::make_mut(&mut behavior).rewrite = None;
         }
 
-        let pattern = self.settings.pattern(path, kind).filter(|_| !is_challenge && !path.is_empty());
+        let pattern = self.settings.pattern(path, path_type).filter(|_| !is_challenge && !path.is_empty());
         let pattern = pattern.transpose().ok()?;
 
         let share = |weight, backend| {
@@ -280,8 +284,8 @@ impl<'i> Source<'i> {
         shares.insert(0, share(1, backend)?);
 
         // `ImplementationSpecific` is treated as `Prefix`.
-        let literal = if pattern.is_some() { path } else { literal_path(path, kind) };
-        let when = Match { path: literal.into(), is_exact: kind == "Exact", ..Match::default() };
+        let literal = if pattern.is_some() { path } else { literal_path(path, path_type) };
+        let when = Match { path: literal.into(), is_exact: path_type == "Exact", ..Match::default() };
         let mut rule = RouteRule::plain(when, self.action(shares));
         if pattern.is_some() {
             rule.path = DeniedPath::of_regex(path).literal().into();

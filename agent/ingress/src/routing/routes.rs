@@ -77,24 +77,25 @@ impl Routes {
     }
 
     fn attach(&mut self, route: &Route) {
-        let choices = route.rules.iter().flat_map(|rule| {
+        let rules = route.rules.iter().flat_map(|rule| {
             let action = Arc::new(rule.action.clone());
             rule.matches.iter().map(move |when| RouteRule::new(when.clone(), action.clone()))
         });
-        let choices: Vec<_> = choices.collect();
+        let rules: Vec<_> = rules.collect();
 
-        for at in &route.attachments {
-            let socket = Socket { port: at.port, is_udp: at.is_udp };
-            let site = self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
+        for attachment in &route.attachments {
+            let socket = Socket { port: attachment.port, is_udp: attachment.is_udp };
+            let site =
+                self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&attachment.listener_host)));
             let Some(site) = site else { continue };
 
-            for host in &at.hosts {
-                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+            for host in &attachment.hosts {
+                let since = attachment.claimed_at.get(host).copied().unwrap_or(route.since);
                 let paths =
                     Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| HostRules::new(since)));
                 paths.since = paths.since.min(since);
-                for choice in &choices {
-                    paths.add(choice.clone());
+                for rule in &rules {
+                    paths.add(rule.clone());
                 }
             }
         }
@@ -108,8 +109,8 @@ impl Routes {
         let ingress = single_label_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
         let candidates = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
         let best = candidates.min_by_key(|(key, site)| {
-            let named = if key.is_empty() { site.claimed_since(host) } else { Some(site.since) };
-            (named.unwrap_or(i64::MAX), !site.hosts.contains_key(""), site.since)
+            let claimed_since = if key.is_empty() { site.claimed_since(host) } else { Some(site.since) };
+            (claimed_since.unwrap_or(i64::MAX), !site.hosts.contains_key(""), site.since)
         });
         best.map(|(_, site)| site)
     }
@@ -117,7 +118,7 @@ impl Routes {
     /// The ACME key authorization for a challenge path.
     pub(crate) fn challenge(&self, path: &str) -> Option<&String> {
         let token = path.strip_prefix(CHALLENGES)?;
-        self.challenges.iter().find(|answer| answer.split('.').next() == Some(token))
+        self.challenges.iter().find(|authorization| authorization.split('.').next() == Some(token))
     }
 
     /// The PEM bundle of a named CA.
@@ -151,8 +152,8 @@ impl Routes {
     /// All backends that any route references.
     pub fn targets(&self) -> BTreeSet<&Target> {
         let backends = self.sites().flat_map(Site::rules).flat_map(|rule| rule.action.backends());
-        let for_auth = self.annotated().filter_map(|(_, annotated)| annotated.auth_target.as_ref());
-        backends.map(|(target, _)| target).chain(for_auth).collect()
+        let auth_targets = self.annotated().filter_map(|(_, annotated)| annotated.auth_target.as_ref());
+        backends.map(|(target, _)| target).chain(auth_targets).collect()
     }
 
     /// Whether any rule has a condition on headers.

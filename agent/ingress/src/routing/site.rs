@@ -62,7 +62,7 @@ pub struct HostRules {
     pub since: i64,
     exact: BTreeMap<Arc<str>, Vec<Arc<RouteRule>>>,
     patterned: Vec<Arc<RouteRule>>,
-    below: BTreeMap<Arc<str>, Vec<Arc<RouteRule>>>,
+    prefixes: BTreeMap<Arc<str>, Vec<Arc<RouteRule>>>,
     /// The regular expressions of Ingresses, longest first.
     regexes: Vec<Arc<RouteRule>>,
     /// Used when no path of any host matches.
@@ -86,6 +86,15 @@ pub struct RouteRule {
     pub is_guest: bool,
 }
 
+/// The precedence of a rule among those with the same path. Fields are compared in order, and the greatest wins.
+#[derive(PartialEq, PartialOrd)]
+struct Rank {
+    has_service: bool,
+    has_method: bool,
+    header_count: usize,
+    query_count: usize,
+}
+
 impl RouteRule {
     pub fn new(when: Match, action: Arc<Action>) -> Arc<RouteRule> {
         Arc::new(RouteRule::plain(when, action))
@@ -106,8 +115,8 @@ impl RouteRule {
     }
 
     pub fn backend_tls(&self) -> impl Iterator<Item = &BackendTls> {
-        let for_auth = self.annotated.as_ref().and_then(|annotated| annotated.auth_tls.as_ref());
-        self.action.backends().filter_map(|(_, tls)| tls).chain(for_auth)
+        let auth_tls = self.annotated.as_ref().and_then(|annotated| annotated.auth_tls.as_ref());
+        self.action.backends().filter_map(|(_, tls)| tls).chain(auth_tls)
     }
 
     /// Whether this regular expression takes a normalized path from another rule that matches it. Between namespaces
@@ -138,22 +147,22 @@ impl RouteRule {
         literal.len() + usize::from(wins_tie) > normalize(&other.path).len()
     }
 
-    fn count(&self, is_meant: impl Fn(&Subject) -> bool) -> usize {
-        self.when.patterns.iter().filter(|(subject, _)| is_meant(subject)).count()
+    fn count(&self, predicate: impl Fn(&Subject) -> bool) -> usize {
+        self.when.patterns.iter().filter(|(subject, _)| predicate(subject)).count()
     }
 
     pub fn matches_headers(&self) -> bool {
         self.when.headers.len() + self.count(|subject| matches!(subject, Subject::Header(_))) > 0
     }
 
-    fn rank(&self) -> (bool, bool, usize, usize) {
+    fn rank(&self) -> Rank {
         let Match { last, method, headers, query, .. } = &self.when;
-        (
-            self.count(|subject| *subject == Subject::Service) > 0,
-            last.is_some() || method.is_some() || self.count(|subject| *subject == Subject::Method) > 0,
-            headers.len() + self.count(|subject| matches!(subject, Subject::Header(_))),
-            query.len() + self.count(|subject| matches!(subject, Subject::Query(_))),
-        )
+        Rank {
+            has_service: self.count(|subject| *subject == Subject::Service) > 0,
+            has_method: last.is_some() || method.is_some() || self.count(|subject| *subject == Subject::Method) > 0,
+            header_count: headers.len() + self.count(|subject| matches!(subject, Subject::Header(_))),
+            query_count: query.len() + self.count(|subject| matches!(subject, Subject::Query(_))),
+        }
     }
 
     /// Whether all conditions other than the path lookup match.
@@ -182,7 +191,7 @@ impl RouteRule {
     }
 
     /// Whether this regular expression of an Ingress takes a path from the best rule so far.
-    fn takes(
+    fn wins_over_best(
         &self,
         best: Option<&Arc<RouteRule>>,
         decoded: &[u8],
@@ -212,18 +221,18 @@ fn has_pattern<B>(
     budget: &mut Budget,
 ) -> Result<bool, Exhausted> {
     let path = request.uri().path();
-    let call = || path.strip_prefix('/')?.split_once('/');
+    let grpc_call = || path.strip_prefix('/')?.split_once('/');
     let mut is_match = |input: &[u8]| budget.is_match(pattern, input);
 
     match subject {
         Subject::Path => is_match(path.as_bytes()),
-        Subject::Service => call().map_or(Ok(false), |(service, _)| is_match(service.as_bytes())),
-        Subject::Method => call().map_or(Ok(false), |(_, method)| is_match(method.as_bytes())),
+        Subject::Service => grpc_call().map_or(Ok(false), |(service, _)| is_match(service.as_bytes())),
+        Subject::Method => grpc_call().map_or(Ok(false), |(_, method)| is_match(method.as_bytes())),
         Subject::Header(name) => request
             .headers()
             .get_all(name)
             .iter()
-            .try_fold(false, |found, value| Ok(found || is_match(value.as_bytes())?)),
+            .try_fold(false, |has_matched, value| Ok(has_matched || is_match(value.as_bytes())?)),
         Subject::Query(name) => parameter(request, name).map_or(Ok(false), |value| is_match(&value)),
     }
 }
@@ -236,12 +245,12 @@ fn find_in<'s, B>(
     budget: &mut Budget,
 ) -> Found<'s> {
     for rules in hosts.clone() {
-        let mut found = rules.find(request.uri().path(), request, budget)?;
+        let mut best = rules.find(request.uri().path(), request, budget)?;
         if is_ingress {
-            found = rules.find_decoded(found, request, budget)?;
+            best = rules.find_decoded(best, request, budget)?;
         }
-        if found.is_some() {
-            return Ok(found);
+        if best.is_some() {
+            return Ok(best);
         }
     }
     Ok(hosts.find_map(|rules| rules.default.as_ref()))
@@ -252,31 +261,33 @@ impl HostRules {
         Arc::new(HostRules { since, ..HostRules::default() })
     }
 
-    pub fn add(&mut self, choice: Arc<RouteRule>) {
-        if choice.pattern.is_some() {
-            let at = self.regexes.partition_point(|rival| rival.when.path.len() >= choice.when.path.len());
-            return self.regexes.insert(at, choice);
+    pub fn add(&mut self, rule: Arc<RouteRule>) {
+        if rule.pattern.is_some() {
+            let index = self.regexes.partition_point(|other| other.when.path.len() >= rule.when.path.len());
+            return self.regexes.insert(index, rule);
         }
+
         let is_patterned =
-            choice.count(|subject| matches!(subject, Subject::Path | Subject::Service | Subject::Method)) > 0;
-        let paths = if choice.when.is_exact { &mut self.exact } else { &mut self.below };
-        let candidates = if is_patterned { &mut self.patterned } else { paths.entry(choice.path.clone()).or_default() };
-        candidates.insert(candidates.partition_point(|rival| rival.rank() >= choice.rank()), choice);
+            rule.count(|subject| matches!(subject, Subject::Path | Subject::Service | Subject::Method)) > 0;
+        let paths = if rule.when.is_exact { &mut self.exact } else { &mut self.prefixes };
+        let candidates = if is_patterned { &mut self.patterned } else { paths.entry(rule.path.clone()).or_default() };
+        let index = candidates.partition_point(|other| other.rank() >= rule.rank());
+        candidates.insert(index, rule);
     }
 
     /// `path` is the spelling of the request's path that exact and prefix rules are compared with.
     fn find<B>(&self, path: &str, request: &Request<B>, budget: &mut Budget) -> Found<'_> {
-        let found = self.find_plain(path, request, budget)?;
+        let best = self.find_plain(path, request, budget)?;
         if self.restricted.is_empty() && self.regexes.is_empty() {
-            return Ok(found);
+            return Ok(best);
         }
-        self.refine(request.uri().path(), found, budget)
+        self.refine(request.uri().path(), best, budget)
     }
 
     fn find_plain<B>(&self, path: &str, request: &Request<B>, budget: &mut Budget) -> Found<'_> {
-        let above = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
+        let ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
         let candidates = self.exact.get(path).into_iter().chain([&self.patterned]);
-        for rules in candidates.chain(above.filter_map(|path| self.below.get(path))) {
+        for rules in candidates.chain(ancestors.filter_map(|path| self.prefixes.get(path))) {
             for rule in rules {
                 if rule.matches_request(request, budget).map_err(|Exhausted| rule)? {
                     return Ok(Some(rule));
@@ -289,36 +300,36 @@ impl HostRules {
     /// Lets a longer rule match the decoded path, as in nginx. A spelling never lifts a restriction.
     fn find_decoded<'s, B>(
         &'s self,
-        found: Option<&'s Arc<RouteRule>>,
+        best: Option<&'s Arc<RouteRule>>,
         request: &Request<B>,
         budget: &mut Budget,
     ) -> Found<'s> {
         let path = request.uri().path();
         let is_encoded = path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | b"//"));
-        if !is_encoded || found.or(self.default.as_ref()).is_some_and(|rule| rule.is_guarded()) {
-            return Ok(found);
+        if !is_encoded || best.or(self.default.as_ref()).is_some_and(|rule| rule.is_guarded()) {
+            return Ok(best);
         }
 
         let other = self.find(&String::from_utf8_lossy(&decoded(path)), request, budget)?;
-        Ok(other.filter(|other| found.is_none_or(|rule| other.path.len() > rule.path.len())).or(found))
+        Ok(other.filter(|other| best.is_none_or(|rule| other.path.len() > rule.path.len())).or(best))
     }
 
     /// Lets regular expressions and restricted paths take a request from the best plain rule.
-    fn refine<'s>(&'s self, path: &str, mut found: Option<&'s Arc<RouteRule>>, budget: &mut Budget) -> Found<'s> {
+    fn refine<'s>(&'s self, path: &str, mut best: Option<&'s Arc<RouteRule>>, budget: &mut Budget) -> Found<'s> {
         let decoded = decoded(path);
         let path = normalize(path);
         for rule in &self.regexes {
-            if rule.takes(found, &decoded, &path, budget).map_err(|Exhausted| rule)? {
-                found = Some(rule);
+            if rule.wins_over_best(best, &decoded, &path, budget).map_err(|Exhausted| rule)? {
+                best = Some(rule);
             }
         }
 
         if let Some((_, rule)) = self.restricted.last() {
-            let steps = RULE_STEPS + found.map_or(0, |found| found.path.len());
+            let steps = RULE_STEPS + best.map_or(0, |best| best.path.len());
             budget.spend(steps * self.restricted.len()).map_err(|Exhausted| rule)?;
         }
         let matching = self.restricted.iter().filter(|(denied, rule)| {
-            let wins = || found.is_none_or(|other| rule.overrides(denied.literal(), other));
+            let wins = || best.is_none_or(|other| rule.overrides(denied.literal(), other));
             *denied == DeniedPath::All || (denied.matches(&path) && wins())
         });
         let rank = |(denied, rule): &&(DeniedPath, Arc<RouteRule>)| {
@@ -326,12 +337,12 @@ impl HostRules {
             (*denied == DeniedPath::All, denied.literal().len(), !rule.is_guest, rule.is_denied, is_exact)
         };
         // Reversed, so that the oldest of equals wins.
-        Ok(matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(found))
+        Ok(matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(best))
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<RouteRule>> {
-        let choices = self.exact.values().chain([&self.patterned, &self.regexes]).chain(self.below.values());
-        choices.flatten().chain(&self.default)
+        let rule_lists = self.exact.values().chain([&self.patterned, &self.regexes]).chain(self.prefixes.values());
+        rule_lists.flatten().chain(&self.default)
     }
 }
 

@@ -94,9 +94,9 @@ impl Table {
         let mut entries = BTreeMap::new();
         for (rule, annotated) in self.routes.annotated() {
             let Some(BasicAuth { secret: name, is_map, .. }) = &annotated.behavior.access.basic else { continue };
-            if let Some(found) = secret(rule.namespace(), name) {
+            if let Some(stored) = secret(rule.namespace(), name) {
                 let key = (format!("{}/{name}", rule.namespace()), *is_map);
-                entries.entry(key).or_insert_with(|| Passwords::new(found, *is_map));
+                entries.entry(key).or_insert_with(|| Passwords::new(stored, *is_map));
             }
         }
         self.passwords = Arc::new(entries);
@@ -116,18 +116,19 @@ impl Table {
             None => {
                 self.backends.remove(target);
             }
-            Some(now) if self.backends.get(target).is_some_and(|known| **known == now) => {}
-            Some(now) => {
-                self.backends.insert(target.clone(), Arc::new(now));
+            Some(backend) if self.backends.get(target).is_some_and(|current| **current == backend) => {}
+            Some(backend) => {
+                self.backends.insert(target.clone(), Arc::new(backend));
             }
         }
     }
 
     /// Drops backends that no route references.
     pub fn prune_backends(&mut self) {
-        let wanted = self.routes.targets();
-        let gone: Vec<_> = self.backends.keys().filter(|target| !wanted.contains(target)).cloned().collect();
-        for target in &gone {
+        let referenced = self.routes.targets();
+        let unreferenced: Vec<_> =
+            self.backends.keys().filter(|target| !referenced.contains(target)).cloned().collect();
+        for target in &unreferenced {
             self.backends.remove(target);
         }
     }

@@ -18,13 +18,16 @@ const HELLO_BYTES_MAX: usize = 64 << 10;
 
 /// Selects the certificate by SNI from the latest table.
 #[derive(Debug)]
-struct SniResolver(watch::Receiver<Arc<Table>>, ListenPort);
+struct SniResolver {
+    table: watch::Receiver<Arc<Table>>,
+    entry: ListenPort,
+}
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let table = self.0.borrow();
+        let table = self.table.borrow();
         let name = name(&hello);
-        table.certificates.find(table.routes.site(self.1, &name)?, &name, hello.signature_schemes()).cloned()
+        table.certificates.find(table.routes.site(self.entry, &name)?, &name, hello.signature_schemes()).cloned()
     }
 }
 
@@ -45,7 +48,8 @@ impl ServerConfigs {
     pub fn new(table: watch::Receiver<Arc<Table>>, entry: ListenPort) -> Result<ServerConfigs, rustls::Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let mut opaque = builder.clone().with_no_client_auth().with_cert_resolver(Arc::new(SniResolver(table, entry)));
+        let mut opaque =
+            builder.clone().with_no_client_auth().with_cert_resolver(Arc::new(SniResolver { table, entry }));
         opaque.ticketer = rustls::crypto::ring::Ticketer::new()?;
         let mut http = opaque.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -69,13 +73,13 @@ pub async fn hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let mut acceptor = Acceptor::default();
     let mut received = Vec::with_capacity(2048);
     loop {
-        let known = received.len();
-        if known > HELLO_BYTES_MAX || stream.read_buf(&mut received).await? == 0 {
+        let previous_length = received.len();
+        if previous_length > HELLO_BYTES_MAX || stream.read_buf(&mut received).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        let mut new = &received[known..];
-        while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
+        let mut unread = &received[previous_length..];
+        while !unread.is_empty() && acceptor.read_tls(&mut unread)? > 0 {}
         match acceptor.accept() {
             Ok(Some(accepted)) => return Ok((accepted, received)),
             Ok(None) => {}

@@ -36,7 +36,7 @@ pub struct Certificates {
 
 struct Certificate {
     pair: PemKeyPair,
-    ready: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
 }
 
 /// Omits the private key.
@@ -66,7 +66,7 @@ fn read(pair: &PemKeyPair) -> Result<CertifiedKey, String> {
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| format!("tls.crt and tls.key do not match: {error}"))
 }
 
-fn is_for(key: &CertifiedKey, name: &str) -> bool {
+fn is_valid_for_name(key: &CertifiedKey, name: &str) -> bool {
     let parsed = key.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
     parsed.zip(ServerName::try_from(name).ok()).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
 }
@@ -81,8 +81,10 @@ impl Certificates {
             let exists = pair.is_some();
             let certificate = match (pair, self.secrets.get(secret_key)) {
                 (None, _) => Err("it does not exist, or lacks tls.crt and tls.key".into()),
-                (Some(pair), Some(known)) if known.pair == pair => Ok(known.clone()),
-                (Some(pair), _) => read(&pair).map(|ready| Arc::new(Certificate { pair, ready: ready.into() })),
+                (Some(pair), Some(cached)) if cached.pair == pair => Ok(cached.clone()),
+                (Some(pair), _) => {
+                    read(&pair).map(|certified_key| Arc::new(Certificate { pair, certified_key: certified_key.into() }))
+                }
             };
 
             if exists && certificate.is_err() {
@@ -99,17 +101,19 @@ impl Certificates {
         }
 
         certificates.trust =
-            self.trust.next(routes, |secret_key| Some(certificates.secrets.get(secret_key)?.ready.clone()));
+            self.trust.next(routes, |secret_key| Some(certificates.secrets.get(secret_key)?.certified_key.clone()));
         certificates
     }
 
     /// The certificate to present for a server name. If a listener has several, the first that the client supports.
     pub(crate) fn find(&self, site: &Site, name: &str, schemes: &[SignatureScheme]) -> Option<&Arc<CertifiedKey>> {
-        let mut candidates = site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.ready));
+        let mut candidates =
+            site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.certified_key));
         let has_choice = site.protocol.is_some() && site.secrets.len() > 1;
-        let best = candidates
-            .clone()
-            .find(|candidate| has_choice && is_for(candidate, name) && candidate.key.choose_scheme(schemes).is_some());
+        let is_suitable = |candidate: &CertifiedKey| {
+            is_valid_for_name(candidate, name) && candidate.key.choose_scheme(schemes).is_some()
+        };
+        let best = candidates.clone().find(|candidate| has_choice && is_suitable(candidate));
         best.or_else(|| candidates.next())
     }
 }

@@ -42,11 +42,11 @@ impl Connector {
     ) -> Option<Connector> {
         let provider = crypto_provider();
         let roots = Some(roots).filter(|_| tls.authorities != Authorities::Any);
-        let check =
+        let verifier =
             BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
 
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(check));
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match client_cert {
             Some(client_cert) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_cert))),
             None => builder.with_no_client_auth(),
@@ -74,12 +74,12 @@ struct BackendVerifier {
 }
 
 /// Whether the certificate has exactly this SAN. URIs and requested wildcards are compared literally.
-fn has_exact_san(certificate: &[u8], wanted: &AltName) -> bool {
-    let Ok((_, read)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    let Ok(Some(alt_names)) = read.subject_alternative_name() else { return false };
-    alt_names.value.general_names.iter().any(|name| match (name, wanted) {
-        (GeneralName::URI(is), AltName::Uri(wanted)) => is == wanted,
-        (GeneralName::DNSName(is), AltName::Host(wanted)) => is.eq_ignore_ascii_case(wanted),
+fn has_exact_san(certificate: &[u8], expected: &AltName) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let Ok(Some(alt_names)) = parsed.subject_alternative_name() else { return false };
+    alt_names.value.general_names.iter().any(|name| match (name, expected) {
+        (GeneralName::URI(actual), AltName::Uri(expected)) => actual == expected,
+        (GeneralName::DNSName(actual), AltName::Host(expected)) => actual.eq_ignore_ascii_case(expected),
         _ => false,
     })
 }
@@ -97,11 +97,12 @@ impl ServerCertVerifier for BackendVerifier {
         let parsed = ParsedCertificate::try_from(presented)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
 
-        let is_for =
+        let is_valid_for =
             |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
-        let fits =
-            |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(presented, name);
-        if !self.names.iter().any(fits) {
+        let matches_name = |name: &AltName| {
+            matches!(name, AltName::Host(host) if is_valid_for(host)) || has_exact_san(presented, name)
+        };
+        if !self.names.iter().any(matches_name) {
             return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())

@@ -39,13 +39,13 @@ pub struct WithId<T> {
     /// Never 0.
     pub id: u64,
     pub value: T,
-    from: TrustInputs,
+    inputs: TrustInputs,
 }
 
 #[derive(Debug, PartialEq)]
 struct TrustInputs {
     bundles: Vec<Arc<str>>,
-    own_chain: Vec<CertificateDer<'static>>,
+    client_chain: Vec<CertificateDer<'static>>,
 }
 
 impl<T> PartialEq for WithId<T> {
@@ -77,22 +77,25 @@ fn store(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc
 impl TrustInputs {
     fn new(routes: &Routes, authorities: &[String], client_cert: Option<&Arc<CertifiedKey>>) -> TrustInputs {
         let bundles = authorities.iter().filter_map(|name| routes.ca_bundle(name)).cloned().collect();
-        TrustInputs { bundles, own_chain: client_cert.map(|client_cert| client_cert.cert.clone()).unwrap_or_default() }
+        TrustInputs {
+            bundles,
+            client_chain: client_cert.map(|client_cert| client_cert.cert.clone()).unwrap_or_default(),
+        }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
         store(self.bundles.iter().flat_map(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()))
     }
 
-    /// Reuses `known` if its inputs are unchanged.
-    fn make<T>(
+    /// Reuses `previous` if its inputs are unchanged.
+    fn reuse_or_build<T>(
         self,
-        known: Option<&Arc<WithId<T>>>,
-        make: impl FnOnce(&TrustInputs) -> Option<T>,
+        previous: Option<&Arc<WithId<T>>>,
+        build: impl FnOnce(&TrustInputs) -> Option<T>,
     ) -> Option<Arc<WithId<T>>> {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        known.filter(|known| known.from == self).cloned().or_else(|| {
-            Some(Arc::new(WithId { value: make(&self)?, id: NEXT.fetch_add(1, Ordering::Relaxed), from: self }))
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        previous.filter(|previous| previous.inputs == self).cloned().or_else(|| {
+            Some(Arc::new(WithId { value: build(&self)?, id: NEXT_ID.fetch_add(1, Ordering::Relaxed), inputs: self }))
         })
     }
 }
@@ -103,10 +106,11 @@ impl Trust {
         let mut trust = Trust::default();
         for site in routes.sites() {
             if let Some(names) = site.clients.as_ref().filter(|names| !trust.client_verifiers.contains_key(*names)) {
-                let verifier = TrustInputs::new(routes, names, None).make(self.client_verifiers.get(names), |from| {
-                    let provider = crypto_provider();
-                    WebPkiClientVerifier::builder_with_provider(from.roots(), provider).build().ok()
-                });
+                let verifier =
+                    TrustInputs::new(routes, names, None).reuse_or_build(self.client_verifiers.get(names), |inputs| {
+                        let provider = crypto_provider();
+                        WebPkiClientVerifier::builder_with_provider(inputs.roots(), provider).build().ok()
+                    });
                 trust.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
             }
 
@@ -118,9 +122,9 @@ impl Trust {
 
                 let client_key = key(secret);
                 let inputs = TrustInputs::new(routes, tls.authorities.names(), client_key.as_ref());
-                let connector = inputs.make(self.connector(site, tls), |from| {
+                let connector = inputs.reuse_or_build(self.connector(site, tls), |inputs| {
                     let is_system = tls.authorities == Authorities::System;
-                    Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { from.roots() }, client_key)
+                    Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { inputs.roots() }, client_key)
                 });
                 trust
                     .backend_connectors

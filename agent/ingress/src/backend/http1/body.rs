@@ -163,7 +163,7 @@ impl Body for PodBody {
         match self {
             PodBody::Complete(data) => SizeHint::with_exact(data.len() as u64),
             PodBody::Http1(download) => match download.framing.decoder {
-                Decoder::Length(left) => SizeHint::with_exact(left),
+                Decoder::Length(remaining) => SizeHint::with_exact(remaining),
                 _ => SizeHint::default(),
             },
             PodBody::Http2(body) => body.size_hint(),

@@ -44,12 +44,16 @@ impl Input {
     }
 
     /// Reads more. Returns 0 once the peer has closed the connection.
-    pub fn poll_fill(&mut self, from: &mut (impl AsyncRead + Unpin), cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub fn poll_fill(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         // Small frames that wait for a slow client share a buffer, or each would retain its own.
         if !self.bytes.try_reclaim(self.read_size) && self.bytes.capacity() - self.bytes.len() < self.read_size / 4 {
             self.bytes.reserve(self.read_size);
         }
-        let length = ready!(pin!(from.read_buf(&mut self.bytes)).poll(cx))?;
+        let length = ready!(pin!(reader.read_buf(&mut self.bytes)).poll(cx))?;
         if length >= self.read_size {
             self.read_size = READ_BYTES_MAX.min(2 * self.read_size);
         }
@@ -110,8 +114,8 @@ impl IdleConnections {
     pub fn take(&self) -> Option<Box<Connection>> {
         let mut state = self.state();
         loop {
-            let (since, mut connection) = state.connections.pop()?;
-            if since.elapsed() < IDLE_TIMEOUT && connection.is_quiet(Waker::noop()) {
+            let (idle_since, mut connection) = state.connections.pop()?;
+            if idle_since.elapsed() < IDLE_TIMEOUT && connection.is_quiet(Waker::noop()) {
                 return Some(connection);
             }
         }
@@ -135,7 +139,7 @@ impl IdleConnections {
 
     /// Closes the connections whose idle timeout has passed.
     pub fn prune(&self) {
-        self.state().connections.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
+        self.state().connections.retain(|(idle_since, _)| idle_since.elapsed() < IDLE_TIMEOUT);
     }
 }
 

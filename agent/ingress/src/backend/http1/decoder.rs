@@ -31,9 +31,9 @@ pub fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> i
 
 /// Parses digits only: `from_str_radix` also accepts a sign.
 pub fn number(digits: &[u8], radix: u32) -> Option<u64> {
-    let add =
+    let append_digit =
         |sum: u64, digit: &u8| sum.checked_mul(radix.into())?.checked_add(char::from(*digit).to_digit(radix)?.into());
-    digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())
+    digits.iter().try_fold(0, append_digit).filter(|_| !digits.is_empty())
 }
 
 impl Decoder {
@@ -53,9 +53,9 @@ impl Decoder {
                     *self = Decoder::ChunkSize;
                 }
                 Decoder::ChunkData(0) => return Err(invalid("a chunk is longer than its size")),
-                Decoder::Length(left) | Decoder::ChunkData(left) => {
-                    let length = (*left).min(input.len() as u64);
-                    *left -= length;
+                Decoder::Length(remaining) | Decoder::ChunkData(remaining) => {
+                    let length = (*remaining).min(input.len() as u64);
+                    *remaining -= length;
                     return Ok(Some(Frame::data(input.split_to(length as usize).freeze())));
                 }
                 Decoder::ChunkSize => {
@@ -88,10 +88,12 @@ impl Decoder {
     }
 }
 
-fn take_through(input: &mut BytesMut, end: &[u8]) -> io::Result<Option<BytesMut>> {
-    match input.windows(end.len()).take(METADATA_BYTES_MAX).position(|window| window == end) {
-        Some(at) => Ok(Some(input.split_to(at + end.len()))),
-        None if input.len() >= METADATA_BYTES_MAX + end.len() => Err(invalid("chunk extensions or trailers too long")),
+fn take_through(input: &mut BytesMut, delimiter: &[u8]) -> io::Result<Option<BytesMut>> {
+    match input.windows(delimiter.len()).take(METADATA_BYTES_MAX).position(|window| window == delimiter) {
+        Some(position) => Ok(Some(input.split_to(position + delimiter.len()))),
+        None if input.len() >= METADATA_BYTES_MAX + delimiter.len() => {
+            Err(invalid("chunk extensions or trailers too long"))
+        }
         None => Ok(None),
     }
 }

@@ -41,17 +41,17 @@ pub async fn send(
 }
 
 pub async fn read_head<T>(
-    from: &mut (impl AsyncRead + Unpin),
+    reader: &mut (impl AsyncRead + Unpin),
     input: &mut Input,
     method: &Method,
     mut convert: impl FnMut(&Head<'_>) -> io::Result<T>,
 ) -> io::Result<T> {
     loop {
-        let seen = input.bytes.len();
-        if poll_fn(|cx| input.poll_fill(from, cx)).await? == 0 {
+        let scanned_bytes = input.bytes.len();
+        if poll_fn(|cx| input.poll_fill(reader, cx)).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection closed before the response"));
         }
-        if let Some(response) = response::parse(&mut input.bytes, seen, method, &mut convert)? {
+        if let Some(response) = response::parse(&mut input.bytes, scanned_bytes, method, &mut convert)? {
             return Ok(response);
         }
     }
@@ -78,30 +78,31 @@ async fn send_with_body(
         }
     });
 
-    let mut sent = None;
+    let mut upload_result = None;
     let mut response = {
         let mut reading = std::pin::pin!(read_head(&mut reader, &mut connection.input, request.method(), to_response));
         loop {
             tokio::select! {
                 biased;
-                outcome = &mut sending, if sent.is_none() => sent = Some(outcome?),
+                outcome = &mut sending, if upload_result.is_none() => upload_result = Some(outcome?),
                 response = &mut reading => break response?,
             }
         }
     };
-    if sent.is_none() && response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        sent = Some(sending.as_mut().await?);
+    if upload_result.is_none() && response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        upload_result = Some(sending.as_mut().await?);
     }
 
-    let rest = sent.is_none().then(|| UploadTask { task: tokio::spawn(async { sending.await.map(drop) }), progress });
-    connection.stream = match sent.flatten() {
+    let upload_task =
+        upload_result.is_none().then(|| UploadTask { task: tokio::spawn(async { sending.await.map(drop) }), progress });
+    connection.stream = match upload_result.flatten() {
         Some(writer) => reader.unsplit(writer),
         None => {
             // After a redirect or an error, the pod has no use for the rest.
-            let expects_rest = rest.is_some() && response.status().is_success();
+            let expects_rest = upload_task.is_some() && response.status().is_success();
             response.body_mut().is_reusable &= expects_rest;
             Box::new(tokio::io::join(reader, tokio::io::sink()))
         }
     };
-    Ok((response, rest))
+    Ok((response, upload_task))
 }

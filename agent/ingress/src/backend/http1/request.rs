@@ -58,16 +58,16 @@ fn write_field(output: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
 pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encoder, bool) {
     let uri = request.uri();
     let body = request.body();
-    let [mark, query] = uri.query().map_or([""; 2], |query| ["?", query]);
-    for part in [request.method().as_str(), " ", uri.path(), mark, query, " HTTP/1.1\r\n"] {
+    let [separator, query] = uri.query().map_or([""; 2], |query| ["?", query]);
+    for part in [request.method().as_str(), " ", uri.path(), separator, query, " HTTP/1.1\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
 
-    let mut declared = None;
+    let mut declared_length = None;
     let mut is_reusable = true;
     for (name, value) in request.headers() {
         if name == CONTENT_LENGTH {
-            declared = number(value.as_bytes(), 10);
+            declared_length = number(value.as_bytes(), 10);
         } else if name != TRANSFER_ENCODING {
             is_reusable &=
                 name != CONNECTION || !list(value.as_bytes()).any(|option| option.eq_ignore_ascii_case(b"close"));
@@ -75,7 +75,7 @@ pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encod
         }
     }
 
-    let length = if body.is_end_stream() { Some(0) } else { body.size_hint().exact().or(declared) };
+    let length = if body.is_end_stream() { Some(0) } else { body.size_hint().exact().or(declared_length) };
     let encoder = match length {
         Some(length) => Encoder::Length(length),
         None => Encoder::Chunked(announced_trailers(request.headers())),
@@ -87,7 +87,7 @@ pub fn encode_head(request: &Request<impl Body>, output: &mut Vec<u8>) -> (Encod
     }
 
     match encoder {
-        Encoder::Length(0) if declared.is_none() => {}
+        Encoder::Length(0) if declared_length.is_none() => {}
         Encoder::Length(length) => {
             let _ = write!(output, "content-length: {length}\r\n");
         }
@@ -102,15 +102,19 @@ fn announced_trailers(headers: &HeaderMap) -> Vec<HeaderName> {
     names.flat_map(HeaderName::from_bytes).filter(|name| !NEVER_TRAILERS.contains(&name.as_str())).collect()
 }
 
-async fn write(to: &mut (impl AsyncWrite + Unpin), output: &mut Vec<u8>, rest: [&[u8]; 2]) -> Result<(), UploadError> {
-    to.write_all_buf(&mut output.as_slice().chain(rest[0]).chain(rest[1])).await.map_err(|_| UploadError::Write)?;
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    output: &mut Vec<u8>,
+    rest: [&[u8]; 2],
+) -> Result<(), UploadError> {
+    writer.write_all_buf(&mut output.as_slice().chain(rest[0]).chain(rest[1])).await.map_err(|_| UploadError::Write)?;
     output.clear();
-    to.flush().await.map_err(|_| UploadError::Write)
+    writer.flush().await.map_err(|_| UploadError::Write)
 }
 
 /// Writes the head in `output`, then the body. Data that is already there shares a write with the head.
 pub async fn upload<B>(
-    to: &mut (impl AsyncWrite + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
     mut output: Vec<u8>,
     mut body: B,
     mut encoder: Encoder,
@@ -118,32 +122,32 @@ pub async fn upload<B>(
 where
     B: Body<Data = Bytes, Error = Box<dyn std::error::Error + Send + Sync>> + Unpin,
 {
-    let failed = |reason| UploadError::Body(io::Error::other(reason));
+    let body_error = |reason| UploadError::Body(io::Error::other(reason));
 
     let mut trailers = HeaderMap::new();
     while encoder != Encoder::Length(0) {
         let frame = match poll_fn(|cx| Poll::Ready(Pin::new(&mut body).poll_frame(cx))).await {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                write(to, &mut output, [&[]; 2]).await?;
+                write(writer, &mut output, [&[]; 2]).await?;
                 poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
             }
         };
 
-        let Some(frame) = frame.transpose().map_err(failed)? else { break };
+        let Some(frame) = frame.transpose().map_err(body_error)? else { break };
         match (frame.into_data(), &mut encoder) {
             (Ok(data), _) if data.is_empty() => {}
-            (Ok(data), Encoder::Length(left)) => {
-                let too_long = || failed("the request body exceeds its Content-Length".into());
-                *left = left.checked_sub(data.len() as u64).ok_or_else(too_long)?;
-                write(to, &mut output, [&data, &[]]).await?;
+            (Ok(data), Encoder::Length(remaining)) => {
+                let too_long = || body_error("the request body exceeds its Content-Length".into());
+                *remaining = remaining.checked_sub(data.len() as u64).ok_or_else(too_long)?;
+                write(writer, &mut output, [&data, &[]]).await?;
             }
             (Ok(data), Encoder::Chunked(_)) => {
                 let _ = write!(output, "{:x}\r\n", data.len());
-                write(to, &mut output, [&data, b"\r\n"]).await?;
+                write(writer, &mut output, [&data, b"\r\n"]).await?;
             }
-            (Err(last), _) => {
-                trailers = last.into_trailers().unwrap_or_default();
+            (Err(last_frame), _) => {
+                trailers = last_frame.into_trailers().unwrap_or_default();
                 break;
             }
         }
@@ -151,13 +155,13 @@ where
 
     match encoder {
         Encoder::Length(0) => Ok(()),
-        Encoder::Length(_) => Err(failed("the request body is shorter than its Content-Length".into())),
+        Encoder::Length(_) => Err(body_error("the request body is shorter than its Content-Length".into())),
         Encoder::Chunked(announced) => {
             output.extend_from_slice(b"0\r\n");
             for (name, value) in trailers.iter().filter(|(name, _)| announced.contains(name)) {
                 write_field(&mut output, name, value);
             }
-            write(to, &mut output, [b"\r\n", &[]]).await
+            write(writer, &mut output, [b"\r\n", &[]]).await
         }
     }
 }

@@ -51,35 +51,41 @@ pub fn list(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
 }
 
 /// Takes the final head from `input` and converts it, skipping interim responses. `None` if more input is needed. The
-/// first `seen` bytes were already found incomplete, and are parsed again only once the head may have ended.
+/// first `scanned_bytes` bytes were already found incomplete, and are parsed again only once the head may have ended.
 pub fn parse<T>(
     input: &mut BytesMut,
-    seen: usize,
+    scanned_bytes: usize,
     method: &Method,
     convert: impl FnOnce(&Head<'_>) -> io::Result<T>,
 ) -> io::Result<Option<T>> {
     let is_end = |bytes: &[u8]| matches!(bytes, [b'\n', b'\r', b'\n'] | [_, b'\n', b'\n']);
-    if seen == 0 || input[seen.saturating_sub(2)..].windows(3).any(is_end) {
+    if scanned_bytes == 0 || input[scanned_bytes.saturating_sub(2)..].windows(3).any(is_end) {
         loop {
             let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
             let mut parsed = httparse::Response::new(&mut []);
             let outcome =
                 httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
-            let httparse::Status::Complete(end) = outcome.map_err(invalid)? else { break };
+            let httparse::Status::Complete(head_length) = outcome.map_err(invalid)? else { break };
 
             let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(invalid)?;
             if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
-                input.advance(end);
+                input.advance(head_length);
                 continue;
             }
 
-            let found = FramingHeaders::of(parsed.headers);
-            let framing = found.framing(method, status, parsed.version == Some(1))?;
-            let length = found.length.flatten().filter(|_| found.is_chunked.is_none());
+            let framing_headers = FramingHeaders::of(parsed.headers);
+            let framing = framing_headers.framing(method, status, parsed.version == Some(1))?;
+            let length = framing_headers.length.flatten().filter(|_| framing_headers.is_chunked.is_none());
             let reason = parsed.reason.unwrap_or_default();
-            let converted =
-                convert(&Head { bytes: &input[..end], status, reason, fields: parsed.headers, length, framing })?;
-            input.advance(end);
+            let converted = convert(&Head {
+                bytes: &input[..head_length],
+                status,
+                reason,
+                fields: parsed.headers,
+                length,
+                framing,
+            })?;
+            input.advance(head_length);
             return Ok(Some(converted));
         }
     }
@@ -120,22 +126,22 @@ pub fn to_response(head: &Head<'_>) -> io::Result<Response<Framing>> {
 
 impl FramingHeaders {
     fn of(fields: &[httparse::Header<'_>]) -> FramingHeaders {
-        let mut found = FramingHeaders::default();
+        let mut headers = FramingHeaders::default();
         for httparse::Header { name, value } in fields {
             if name.eq_ignore_ascii_case("content-length") {
                 for length in list(value).map(|digits| number(digits, 10)) {
-                    found.length = Some(length.filter(|_| found.length.is_none_or(|earlier| earlier == length)));
+                    headers.length = Some(length.filter(|_| headers.length.is_none_or(|earlier| earlier == length)));
                 }
             } else if name.eq_ignore_ascii_case("transfer-encoding") {
-                found.is_chunked = list(value).next_back().map(|coding| coding.eq_ignore_ascii_case(b"chunked"));
+                headers.is_chunked = list(value).next_back().map(|coding| coding.eq_ignore_ascii_case(b"chunked"));
             } else if name.eq_ignore_ascii_case("connection") {
                 for option in list(value) {
-                    found.has_close |= option.eq_ignore_ascii_case(b"close");
-                    found.has_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+                    headers.has_close |= option.eq_ignore_ascii_case(b"close");
+                    headers.has_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
                 }
             }
         }
-        found
+        headers
     }
 
     fn framing(&self, method: &Method, status: StatusCode, is_http11: bool) -> io::Result<Framing> {
