@@ -15,6 +15,15 @@ const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
 const CTA_STATUS_MASK: u16 = 26;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
 /// A reply was seen (enum ip_conntrack_status).
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 
@@ -53,7 +62,7 @@ pub fn find(
     filter: FlowFilter,
     matches: impl Fn(&Flow) -> bool,
 ) -> Result<Vec<Flow>> {
-    let mut found = Vec::new();
+    let mut flows = Vec::new();
     let mut message = Message::new(SUBSYSTEM | GET, 0);
     message.raw(&[family as u8, 0, 0, 0]);
     if filter == FlowFilter::Unreplied {
@@ -65,9 +74,9 @@ pub fn find(
         FlowFilter::Unreplied => !flow.replied,
     };
     socket.dump("list the tracked connections", message, |_, payload| {
-        found.extend(flow_of(payload).filter(|flow| passes_filter(flow) && matches(flow)));
+        flows.extend(parse_flow(payload).filter(|flow| passes_filter(flow) && matches(flow)));
     })?;
-    Ok(found)
+    Ok(flows)
 }
 
 /// Deletes flows. Missing ones are ignored.
@@ -83,40 +92,39 @@ pub fn delete(socket: &mut Socket, family: Family, flows: &[Flow]) -> Result<()>
     Ok(())
 }
 
-fn flow_of(payload: &[u8]) -> Option<Flow> {
+fn parse_flow(payload: &[u8]) -> Option<Flow> {
     let attributes = payload.get(4..)?;
+    let status = wire::find(attributes, CTA_STATUS).and_then(|value| value.try_into().ok()).map(u32::from_be_bytes);
     Some(Flow {
-        original: tuple_of(wire::find(attributes, CTA_TUPLE_ORIG)?)?,
-        reply: tuple_of(wire::find(attributes, CTA_TUPLE_REPLY)?)?,
-        replied: wire::find(attributes, CTA_STATUS)
-            .and_then(|value| value.try_into().ok())
-            .is_some_and(|status| u32::from_be_bytes(status) & IPS_SEEN_REPLY != 0),
+        original: parse_tuple(wire::find(attributes, CTA_TUPLE_ORIG)?)?,
+        reply: parse_tuple(wire::find(attributes, CTA_TUPLE_REPLY)?)?,
+        replied: status.is_some_and(|status| status & IPS_SEEN_REPLY != 0),
     })
 }
 
-fn tuple_of(bytes: &[u8]) -> Option<Tuple> {
-    let ip = wire::find(bytes, 1)?;
-    let proto = wire::find(bytes, 2)?;
+fn parse_tuple(bytes: &[u8]) -> Option<Tuple> {
+    let ip = wire::find(bytes, CTA_TUPLE_IP)?;
+    let proto = wire::find(bytes, CTA_TUPLE_PROTO)?;
     let port = |kind| wire::find(proto, kind).and_then(|value| value.try_into().ok()).map_or(0, u16::from_be_bytes);
     Some(Tuple {
-        source: wire::address(wire::find(ip, 1).or(wire::find(ip, 3))?)?,
-        destination: wire::address(wire::find(ip, 2).or(wire::find(ip, 4))?)?,
-        protocol: *wire::find(proto, 1)?.first()?,
-        source_port: port(2),
-        destination_port: port(3),
+        source: wire::address(wire::find(ip, CTA_IP_V4_SRC).or(wire::find(ip, CTA_IP_V6_SRC))?)?,
+        destination: wire::address(wire::find(ip, CTA_IP_V4_DST).or(wire::find(ip, CTA_IP_V6_DST))?)?,
+        protocol: *wire::find(proto, CTA_PROTO_NUM)?.first()?,
+        source_port: port(CTA_PROTO_SRC_PORT),
+        destination_port: port(CTA_PROTO_DST_PORT),
     })
 }
 
 fn write_tuple(message: &mut Message, tuple: &Tuple) {
-    message.nest(1, |ip| {
-        // enum ctattr_ip: source and destination of IPv4, then of IPv6.
-        let source = if tuple.source.is_ipv4() { 1 } else { 3 };
-        ip.address(source, tuple.source).address(source + 1, tuple.destination);
+    message.nest(CTA_TUPLE_IP, |ip| {
+        let (source, destination) =
+            if tuple.source.is_ipv4() { (CTA_IP_V4_SRC, CTA_IP_V4_DST) } else { (CTA_IP_V6_SRC, CTA_IP_V6_DST) };
+        ip.address(source, tuple.source).address(destination, tuple.destination);
     });
-    message.nest(2, |proto| {
+    message.nest(CTA_TUPLE_PROTO, |proto| {
         proto
-            .attr(1, &[tuple.protocol])
-            .attr(2, &tuple.source_port.to_be_bytes())
-            .attr(3, &tuple.destination_port.to_be_bytes());
+            .attr(CTA_PROTO_NUM, &[tuple.protocol])
+            .attr(CTA_PROTO_SRC_PORT, &tuple.source_port.to_be_bytes())
+            .attr(CTA_PROTO_DST_PORT, &tuple.destination_port.to_be_bytes());
     });
 }

@@ -71,11 +71,11 @@ impl Monitor {
 
         let mut changes = Changes::default();
         if let Some((socket, protocol)) = &mut self.routes {
-            let is_complete = socket.drain(|message| changes.note_route(message, *protocol));
+            let is_complete = socket.drain(|message| changes.record_route_change(message, *protocol));
             changes.links_or_routes |= !is_complete;
         }
         if let Some(socket) = &mut self.nftables {
-            let is_complete = socket.drain(|message| changes.note_nftables(message));
+            let is_complete = socket.drain(|message| changes.record_nftables_change(message));
             changes.overrun = !is_complete;
         }
 
@@ -84,7 +84,7 @@ impl Monitor {
 }
 
 impl Changes {
-    fn note_route(&mut self, message: Received<'_>, protocol: u8) {
+    fn record_route_change(&mut self, message: Received<'_>, protocol: u8) {
         match message.kind {
             libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => {
                 self.neighbours.extend(message.payload.get(4..).and_then(wire::number));
@@ -95,7 +95,7 @@ impl Changes {
         }
     }
 
-    fn note_nftables(&mut self, message: Received<'_>) {
+    fn record_nftables_change(&mut self, message: Received<'_>) {
         let kind = message.kind & 0xff;
         if kind == NEWGEN {
             self.process = message

@@ -52,9 +52,9 @@ fn on_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
 /// Sets a sysctl in the calling thread's namespace, such as `net/ipv4/ip_forward`.
 pub fn set_parameter(name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/{name}");
-    let fail = |error: io::Error| Error::new(format!("write {value} to {path}"), error);
-    if std::fs::read_to_string(&path).is_ok_and(|now| now.trim() == value) {
+    let write_error = |error: io::Error| Error::new(format!("write {value} to {path}"), error);
+    if std::fs::read_to_string(&path).is_ok_and(|current_value| current_value.trim() == value) {
         return Ok(());
     }
-    std::fs::write(&path, value).map_err(fail)
+    std::fs::write(&path, value).map_err(write_error)
 }

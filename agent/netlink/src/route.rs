@@ -118,7 +118,7 @@ impl Rt {
         let mut links = Vec::new();
         let mut message = Message::new(libc::RTM_GETLINK, 0);
         message.raw(&[0; IFINFO_LENGTH]);
-        self.socket.dump("list the network devices", message, |_, payload| links.extend(link_of(payload)))?;
+        self.socket.dump("list the network devices", message, |_, payload| links.extend(parse_link(payload)))?;
         Ok(links)
     }
 
@@ -126,23 +126,23 @@ impl Rt {
     pub fn link(&mut self, name: &str) -> Result<Option<Link>> {
         let mut message = Message::new(libc::RTM_GETLINK, 0);
         message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
-        let mut found = None;
+        let mut link = None;
         ignore_not_found(
-            self.socket.query(&format!("find the device {name}"), message, |payload| found = link_of(payload)),
+            self.socket.query(&format!("find the device {name}"), message, |payload| link = parse_link(payload)),
         )?;
-        Ok(found)
+        Ok(link)
     }
 
     /// Creates a veth pair. Each end can be created directly in a different namespace.
     pub fn add_veth(&mut self, first: VethEnd<'_>, second: VethEnd<'_>, mtu: u32, alias: &str) -> Result<()> {
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message.raw(&[0; IFINFO_LENGTH]);
-        put_end(&mut message, &first, mtu);
+        write_veth_end(&mut message, &first, mtu);
         message.nest(IFLA_LINKINFO, |info| {
             info.attr(IFLA_INFO_KIND, b"veth").nest(IFLA_INFO_DATA, |data| {
                 data.nest(VETH_INFO_PEER, |peer| {
                     peer.raw(&[0; IFINFO_LENGTH]);
-                    put_end(peer, &second, mtu);
+                    write_veth_end(peer, &second, mtu);
                 });
             });
         });
@@ -230,12 +230,12 @@ impl Rt {
         const ROOT: u32 = u32::MAX;
         const ETHERNET: [u8; 4] = [0, 1, 0, 0];
 
-        let narrow = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        let saturate = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
         // The burst is 10 ms of traffic, but at least the largest packet. Another 25 ms may be queued.
-        let burst = narrow(bytes_per_second / 100).max(1 << 16);
-        let limit = burst.saturating_add(narrow(bytes_per_second / 40));
+        let burst = saturate(bytes_per_second / 100).max(1 << 16);
+        let limit = burst.saturating_add(saturate(bytes_per_second / 40));
         // struct tc_tbf_qopt: the rate and a peak rate, three words each, then the limit.
-        let parameters = [u32::from_ne_bytes(ETHERNET), 0, narrow(bytes_per_second), 0, 0, 0, limit, 0, 0];
+        let parameters = [u32::from_ne_bytes(ETHERNET), 0, saturate(bytes_per_second), 0, 0, 0, limit, 0, 0];
 
         let mut message = Message::new(libc::RTM_NEWQDISC, REPLACE);
         message.raw([0, index, 1 << 16, ROOT, 0].map(u32::to_ne_bytes).as_flattened()).text(libc::TCA_KIND, "tbf");
@@ -262,11 +262,11 @@ impl Rt {
     }
 
     pub fn addresses(&mut self) -> Result<Vec<Address>> {
-        let mut found = Vec::new();
+        let mut addresses = Vec::new();
         let mut message = Message::new(libc::RTM_GETADDR, 0);
         message.raw(&[0; 8]);
-        self.socket.dump("list the addresses", message, |_, payload| found.extend(address_of(payload)))?;
-        Ok(found)
+        self.socket.dump("list the addresses", message, |_, payload| addresses.extend(parse_address(payload)))?;
+        Ok(addresses)
     }
 
     /// Adds an address to a device. An existing address is not an error.
@@ -291,11 +291,11 @@ impl Rt {
 
     /// The routes of the main table.
     pub fn routes(&mut self) -> Result<Vec<Route>> {
-        let mut found = Vec::new();
+        let mut routes = Vec::new();
         let mut message = Message::new(libc::RTM_GETROUTE, 0);
         message.raw(&[0; 12]);
-        self.socket.dump("list the routes", message, |_, payload| found.extend(route_of(payload)))?;
-        Ok(found)
+        self.socket.dump("list the routes", message, |_, payload| routes.extend(parse_route(payload)))?;
+        Ok(routes)
     }
 
     /// Adds a route, or replaces the one to the same range.
@@ -320,11 +320,12 @@ impl Rt {
     }
 
     fn permanent_entries(&mut self, family: libc::c_int) -> Result<Vec<Neighbour>> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         let mut message = Message::new(libc::RTM_GETNEIGH, 0);
         message.raw(&[family as u8]).raw(&[0; 8]);
-        self.socket.dump("list the neighbours", message, |_, payload| found.extend(permanent_neighbour_of(payload)))?;
-        Ok(found)
+        self.socket
+            .dump("list the neighbours", message, |_, payload| entries.extend(parse_permanent_neighbour(payload)))?;
+        Ok(entries)
     }
 
     pub fn set_mac(&mut self, index: u32, mac: Mac) -> Result<()> {
@@ -378,7 +379,7 @@ fn header_for(index: u32) -> [u8; IFINFO_LENGTH] {
     header
 }
 
-fn put_end(message: &mut Message, end: &VethEnd<'_>, mtu: u32) {
+fn write_veth_end(message: &mut Message, end: &VethEnd<'_>, mtu: u32) {
     message.text(libc::IFLA_IFNAME, end.name).number(libc::IFLA_MTU, mtu);
     // By default the kernel creates a queue for each CPU, then disables all but one and waits for an RCU grace period.
     message.number(libc::IFLA_NUM_TX_QUEUES, 1).number(libc::IFLA_NUM_RX_QUEUES, 1);
@@ -390,7 +391,7 @@ fn put_end(message: &mut Message, end: &VethEnd<'_>, mtu: u32) {
     }
 }
 
-fn link_of(payload: &[u8]) -> Option<Link> {
+fn parse_link(payload: &[u8]) -> Option<Link> {
     let attributes = payload.get(IFINFO_LENGTH..)?;
     let text = |kind| wire::find(attributes, kind).map(wire::text).unwrap_or_default();
     Some(Link {
@@ -400,16 +401,16 @@ fn link_of(payload: &[u8]) -> Option<Link> {
         mac: wire::find(attributes, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok()),
         mtu: wire::find(attributes, libc::IFLA_MTU).and_then(wire::number).unwrap_or(0),
         up: wire::number(&payload[8..])? & UP != 0,
-        tunnel_source: wire::find(attributes, IFLA_LINKINFO).and_then(tunnel_source_of),
+        tunnel_source: wire::find(attributes, IFLA_LINKINFO).and_then(parse_tunnel_source),
     })
 }
 
-fn tunnel_source_of(info: &[u8]) -> Option<IpAddr> {
+fn parse_tunnel_source(info: &[u8]) -> Option<IpAddr> {
     let data = wire::find(info, IFLA_INFO_DATA).filter(|_| wire::find(info, IFLA_INFO_KIND) == Some(b"vxlan\0"))?;
     wire::address(wire::find(data, IFLA_VXLAN_LOCAL).or_else(|| wire::find(data, IFLA_VXLAN_LOCAL6))?)
 }
 
-fn permanent_neighbour_of(payload: &[u8]) -> Option<Neighbour> {
+fn parse_permanent_neighbour(payload: &[u8]) -> Option<Neighbour> {
     let attributes = payload.get(12..)?;
     (u16::from_ne_bytes([payload[8], payload[9]]) & NUD_PERMANENT != 0).then_some(Neighbour {
         device: wire::number(&payload[4..])?,
@@ -438,7 +439,7 @@ fn address_message(kind: u16, flags: i32, address: &Address) -> Message {
     message
 }
 
-fn address_of(payload: &[u8]) -> Option<Address> {
+fn parse_address(payload: &[u8]) -> Option<Address> {
     let attributes = payload.get(8..)?;
     let ip = wire::find(attributes, libc::IFA_LOCAL).or_else(|| wire::find(attributes, libc::IFA_ADDRESS))?;
     Some(Address { index: wire::number(&payload[4..])?, ip: wire::address(ip)?, prefix: payload[1], scope: payload[3] })
@@ -483,7 +484,7 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
     message
 }
 
-fn route_of(payload: &[u8]) -> Option<Route> {
+fn parse_route(payload: &[u8]) -> Option<Route> {
     let header = payload.get(..12)?;
     let attributes = &payload[12..];
     let table = wire::find(attributes, libc::RTA_TABLE).and_then(wire::number).unwrap_or(u32::from(header[4]));
@@ -491,12 +492,12 @@ fn route_of(payload: &[u8]) -> Option<Route> {
         return None;
     }
 
-    let everywhere = [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])]
+    let any_address = [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])]
         .into_iter()
         .find(|unspecified| wire::family(*unspecified) == header[0])?;
     let address = |kind| wire::find(attributes, kind).and_then(wire::address);
     Some(Route {
-        to: Cidr::around(address(libc::RTA_DST).unwrap_or(everywhere), header[1]),
+        to: Cidr::around(address(libc::RTA_DST).unwrap_or(any_address), header[1]),
         device: wire::find(attributes, libc::RTA_OIF).and_then(wire::number),
         via: address(libc::RTA_GATEWAY),
         source: address(libc::RTA_PREFSRC),
@@ -507,10 +508,10 @@ fn route_of(payload: &[u8]) -> Option<Route> {
     })
 }
 
-fn neighbour_message(kind: u16, flags: i32, family: libc::c_int, device: u32, entry: u8) -> Message {
+fn neighbour_message(kind: u16, flags: i32, family: libc::c_int, device: u32, entry_flags: u8) -> Message {
     let mut message = Message::new(kind, flags);
     message.raw(&[family as u8, 0, 0, 0]).raw(&device.to_ne_bytes());
     let state = NUD_PERMANENT.to_ne_bytes();
-    message.raw(&[state[0], state[1], entry, 0]);
+    message.raw(&[state[0], state[1], entry_flags, 0]);
     message
 }

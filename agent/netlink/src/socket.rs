@@ -100,15 +100,15 @@ impl Socket {
 
     /// Binds to the first free port id; 0 lets the kernel choose.
     fn open_at(protocol: SockProtocol, operation: &str, ports: impl Iterator<Item = u32>) -> Result<Socket> {
-        let fail = |error: nix::Error| Error::new(operation, error);
-        let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(fail)?;
+        let to_error = |error: nix::Error| Error::new(operation, error);
+        let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(to_error)?;
         let mut attempts = ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0)));
-        let taken = Err(nix::Error::EADDRINUSE);
-        attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
+        let port_in_use = Err(nix::Error::EADDRINUSE);
+        attempts.find(|result| *result != port_in_use).unwrap_or(port_in_use).map_err(to_error)?;
 
-        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0)).map_err(fail)?;
-        setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(fail)?;
-        setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(fail)?;
+        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0)).map_err(to_error)?;
+        setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(to_error)?;
+        setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(to_error)?;
 
         // These options add error messages and stop errors from echoing the request. Old kernels lack them and report
         // only the errno.
@@ -130,13 +130,17 @@ impl Socket {
     /// Makes the kernel discard the notifications that Skiff's own changes cause, so that they neither wake the reader
     /// nor fill its buffer.
     pub(crate) fn ignore_tagged_senders(&self) -> Result<()> {
-        let step = |code: u32, jf, operand| libc::sock_filter { code: code as u16, jt: 0, jf, k: operand };
+        let instruction = |code: u32, jf, operand| libc::sock_filter { code: code as u16, jt: 0, jf, k: operand };
         // Classic BPF loads in network byte order; `nlmsg_pid` is in host byte order, at offset 12.
         let mut program = [
-            step(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, if cfg!(target_endian = "little") { 14 } else { 12 }),
-            step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, PORT_TAG.to_be().into()),
-            step(libc::BPF_RET | libc::BPF_K, 0, 0),
-            step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
+            instruction(
+                libc::BPF_LD | libc::BPF_H | libc::BPF_ABS,
+                0,
+                if cfg!(target_endian = "little") { 14 } else { 12 },
+            ),
+            instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, PORT_TAG.to_be().into()),
+            instruction(libc::BPF_RET | libc::BPF_K, 0, 0),
+            instruction(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
         ];
 
         let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
@@ -164,16 +168,16 @@ impl Socket {
     /// Like [`Socket::request`], and passes the response payload to `on_response`.
     pub fn query(&mut self, operation: &str, mut message: Message, mut on_response: impl FnMut(&[u8])) -> Result<()> {
         message.add_flags(libc::NLM_F_ACK);
-        let sequence = self.next();
+        let sequence = self.next_sequence();
         self.send(operation, message.finish(sequence))?;
 
         loop {
             let length = self.receive(operation)?;
-            for got in wire::messages(&self.buffer[..length]).filter(|got| got.sequence == sequence) {
-                if got.kind == NLMSG_ERROR {
-                    return parse_ack(operation, got);
+            for received in wire::messages(&self.buffer[..length]).filter(|received| received.sequence == sequence) {
+                if received.kind == NLMSG_ERROR {
+                    return parse_ack(operation, received);
                 }
-                on_response(got.payload);
+                on_response(received.payload);
             }
         }
     }
@@ -186,10 +190,10 @@ impl Socket {
         mut on_message: impl FnMut(u16, &[u8]),
     ) -> Result<()> {
         message.add_flags(libc::NLM_F_DUMP);
-        let mut seen: Vec<(u16, Vec<u8>)> = Vec::new();
+        let mut entries: Vec<(u16, Vec<u8>)> = Vec::new();
         for _ in 0..DUMP_TRIES {
-            seen.clear();
-            let sequence = self.next();
+            entries.clear();
+            let sequence = self.next_sequence();
             self.send(operation, message.finish(sequence))?;
 
             let mut is_interrupted = false;
@@ -203,13 +207,13 @@ impl Socket {
                     match received.kind {
                         NLMSG_DONE => break 'response,
                         NLMSG_ERROR => return parse_ack(operation, received),
-                        kind => seen.push((kind, received.payload.to_vec())),
+                        kind => entries.push((kind, received.payload.to_vec())),
                     }
                 }
             }
 
             if !is_interrupted {
-                for (kind, payload) in &seen {
+                for (kind, payload) in &entries {
                     on_message(*kind, payload);
                 }
                 return Ok(());
@@ -232,18 +236,18 @@ impl Socket {
     pub fn batch(&mut self, operation: &str, begin: Message, changes: Vec<Message>, end: Message) -> Result<()> {
         let Some(last_index) = changes.len().checked_sub(1) else { return Ok(()) };
 
-        let first = self.next();
-        let mut bytes = begin.clone().finish(first).to_vec();
-        let mut last = first;
-        for (nth, mut message) in changes.into_iter().enumerate() {
-            if nth == last_index {
+        let begin_sequence = self.next_sequence();
+        let mut bytes = begin.clone().finish(begin_sequence).to_vec();
+        let mut last_sequence = begin_sequence;
+        for (index, mut message) in changes.into_iter().enumerate() {
+            if index == last_index {
                 message.add_flags(libc::NLM_F_ACK);
             }
-            last = self.next();
-            bytes.extend_from_slice(message.finish(last));
+            last_sequence = self.next_sequence();
+            bytes.extend_from_slice(message.finish(last_sequence));
         }
-        let closing = self.next();
-        bytes.extend_from_slice(end.clone().finish(closing));
+        let end_sequence = self.next_sequence();
+        bytes.extend_from_slice(end.clone().finish(end_sequence));
 
         if bytes.len() > SEND_BYTES {
             setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(operation, error))?;
@@ -254,21 +258,25 @@ impl Socket {
         loop {
             let length = self.receive(operation)?;
             for received in wire::messages(&self.buffer[..length]) {
-                if received.kind != NLMSG_ERROR || received.sequence < first || received.sequence > closing {
+                if received.kind != NLMSG_ERROR
+                    || received.sequence < begin_sequence
+                    || received.sequence > end_sequence
+                {
                     continue;
                 }
                 if let Err(error) = parse_ack(operation, received) {
-                    let nth = received.sequence - first;
-                    first_error.get_or_insert(Error { operation: format!("{operation}, change {nth}"), ..error });
+                    let index = received.sequence - begin_sequence;
+                    first_error.get_or_insert(Error { operation: format!("{operation}, change {index}"), ..error });
                 }
-                if received.sequence == last || (received.sequence == first && first_error.is_some()) {
+                if received.sequence == last_sequence || (received.sequence == begin_sequence && first_error.is_some())
+                {
                     return first_error.map_or(Ok(()), Err);
                 }
             }
         }
     }
 
-    fn next(&mut self) -> u32 {
+    fn next_sequence(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1).max(1);
         self.sequence
     }
@@ -302,15 +310,15 @@ fn set_option<T>(fd: &OwnedFd, level: i32, option: i32, value: &T) -> nix::Resul
 }
 
 /// Parses an NLMSG_ERROR: an errno (0 for success) and an optional message.
-fn parse_ack(operation: &str, got: wire::Received<'_>) -> Result<()> {
-    let code = wire::number(got.payload).unwrap_or(0) as i32;
+fn parse_ack(operation: &str, received: wire::Received<'_>) -> Result<()> {
+    let code = wire::number(received.payload).unwrap_or(0) as i32;
     if code == 0 {
         return Ok(());
     }
-    let detail = (got.flags & NLM_F_ACK_TLVS != 0)
-        .then(|| got.payload.get(4 + HEADER..).and_then(|rest| wire::find(rest, NLMSGERR_ATTR_MSG)))
-        .flatten()
-        .map(wire::text)
-        .unwrap_or_default();
+
+    let has_attributes = received.flags & NLM_F_ACK_TLVS != 0;
+    let attributes = received.payload.get(4 + HEADER..).filter(|_| has_attributes);
+    let message = attributes.and_then(|attributes| wire::find(attributes, NLMSGERR_ATTR_MSG));
+    let detail = message.map(wire::text).unwrap_or_default();
     Err(Error { operation: operation.to_owned(), reason: io::Error::from_raw_os_error(-code), detail })
 }

@@ -28,8 +28,8 @@ impl Message {
 
     /// Adds flags to the header.
     pub fn add_flags(&mut self, flags: i32) {
-        let now = u16::from_ne_bytes([self.bytes[6], self.bytes[7]]) | flags as u16;
-        self.bytes[6..8].copy_from_slice(&now.to_ne_bytes());
+        let combined = u16::from_ne_bytes([self.bytes[6], self.bytes[7]]) | flags as u16;
+        self.bytes[6..8].copy_from_slice(&combined.to_ne_bytes());
     }
 
     /// Appends raw bytes, such as a family's fixed part.
@@ -134,7 +134,7 @@ pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 
 /// The value of the first attribute of a type.
 pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
+    attributes(bytes).find(|(attribute_kind, _)| *attribute_kind == kind).map(|(_, value)| value)
 }
 
 /// Reads the first four bytes in host byte order.

@@ -49,10 +49,11 @@ impl Wireguard {
 
         let mut message = Message::new(libc::GENL_ID_CTRL as u16, 0);
         message.raw(&[libc::CTRL_CMD_GETFAMILY as u8, VERSION]).text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
-        let id = |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
+        let family_id =
+            |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
 
         match socket.query("look up the WireGuard netlink family", message, |payload| {
-            family = id(payload).map(u16::from_ne_bytes)
+            family = family_id(payload).map(u16::from_ne_bytes)
         }) {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(family.map(|family| Wireguard { socket, family, device })),
@@ -92,7 +93,7 @@ impl Wireguard {
             peers.nest(0, |peer| {
                 peer.attr(PEER_KEY, key).number(PEER_FLAGS, if remote.is_some() { REPLACE_ALLOWED } else { REMOVE });
                 if let Some(remote) = remote {
-                    put_remote(peer, remote);
+                    write_remote(peer, remote);
                 }
             });
         });
@@ -106,14 +107,14 @@ impl Wireguard {
     }
 }
 
-fn put_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
+fn write_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
     let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
     // struct sockaddr_in, or sockaddr_in6 with zero flow info and scope.
-    let before: &[u8] = if endpoint.is_ipv4() { &[] } else { &[0; 4] };
-    let after: &[u8] = if endpoint.is_ipv4() { &[0; 8] } else { &[0; 4] };
+    let flow_info: &[u8] = if endpoint.is_ipv4() { &[] } else { &[0; 4] };
+    let padding: &[u8] = if endpoint.is_ipv4() { &[0; 8] } else { &[0; 4] };
     let ip = endpoint.ip();
     let port = endpoint.port().to_be_bytes();
-    peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, before, &octets(ip), after].concat());
+    peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, flow_info, &octets(ip), padding].concat());
 
     peer.nest(PEER_ALLOWED, |list| {
         for range in allowed {

@@ -83,12 +83,12 @@ pub struct Batch {
     family: Family,
     table: String,
     messages: Vec<Message>,
-    sets: u32,
+    last_set_id: u32,
 }
 
 impl Batch {
     pub fn new(family: Family, table: &str) -> Batch {
-        Batch { family, table: table.to_owned(), messages: Vec::new(), sets: 0 }
+        Batch { family, table: table.to_owned(), messages: Vec::new(), last_set_id: 0 }
     }
 
     /// The batch that [`Batch::into_bytes`] encoded.
@@ -150,10 +150,10 @@ impl Batch {
         self.push(NEWCHAIN, libc::NLM_F_CREATE, |message| {
             message.text(1, &table).text(3, &chain.name);
             if let Some(hook) = &chain.hook {
-                message.nest(4, |place| {
-                    place.number_be(1, hook.number).number_be(2, hook.priority as u32);
+                message.nest(4, |attributes| {
+                    attributes.number_be(1, hook.number).number_be(2, hook.priority as u32);
                     if let Some(device) = &hook.device {
-                        place.text(3, device);
+                        attributes.text(3, device);
                     }
                 });
                 message.number_be(5, u32::from(!hook.drop));
@@ -247,17 +247,17 @@ impl Batch {
         let id = self.new_set(&set, SET_ANONYMOUS | SET_CONSTANT | SET_INTERVAL);
 
         let bounds = ranges.iter().flat_map(|(first, last)| {
-            let end = after(last).map(|end| (end, ELEMENT_RANGE_END));
+            let end = increment(last).map(|end| (end, ELEMENT_RANGE_END));
             std::iter::once((first.clone(), 0)).chain(end)
         });
         let bounds: Vec<_> = bounds.collect();
 
-        for part in bounds.chunks(ELEMENTS_PER_MESSAGE) {
+        for chunk in bounds.chunks(ELEMENTS_PER_MESSAGE) {
             let table = self.table.clone();
             self.push(NEWSETELEM, libc::NLM_F_CREATE, |message| {
                 message.text(1, &table).text(2, &set.name).number_be(4, id);
                 message.nest(3, |list| {
-                    for (key, flags) in part {
+                    for (key, flags) in chunk {
                         list.nest(LIST_ELEM, |element| {
                             element.nest(1, |value| {
                                 value.attr(DATA_VALUE, key);
@@ -281,9 +281,9 @@ impl Batch {
     }
 
     fn new_set(&mut self, map: &Map, flags: u32) -> u32 {
-        self.sets += 1;
+        self.last_set_id += 1;
         let table = self.table.clone();
-        let id = self.sets;
+        let id = self.last_set_id;
 
         self.push(NEWSET, libc::NLM_F_CREATE, |message| {
             let flags = flags | if map.data.is_some() { SET_MAP } else { 0 };
@@ -316,7 +316,7 @@ impl Batch {
 
     fn elements(&mut self, kind: u16, set: &str, id: Option<u32>, elements: &[(Vec<u8>, Data)]) {
         let flags = if kind == NEWSETELEM { libc::NLM_F_CREATE } else { 0 };
-        for part in elements.chunks(ELEMENTS_PER_MESSAGE) {
+        for chunk in elements.chunks(ELEMENTS_PER_MESSAGE) {
             let table = self.table.clone();
             self.push(kind, flags, |message| {
                 message.text(1, &table).text(2, set);
@@ -324,7 +324,7 @@ impl Batch {
                     message.number_be(4, id);
                 }
                 message.nest(3, |list| {
-                    for (key, data) in part {
+                    for (key, data) in chunk {
                         list.nest(LIST_ELEM, |element| {
                             element.nest(1, |value| {
                                 value.attr(DATA_VALUE, key);
@@ -348,7 +348,7 @@ impl Batch {
 }
 
 /// Increments a big-endian number. Returns `None` on overflow.
-fn after(number: &[u8]) -> Option<Vec<u8>> {
+fn increment(number: &[u8]) -> Option<Vec<u8>> {
     let mut next = number.to_vec();
     for byte in next.iter_mut().rev() {
         *byte = byte.wrapping_add(1);
@@ -380,26 +380,26 @@ impl Nft {
 
     /// Applies the batch atomically. On failure, nothing changes and the first error is returned.
     pub fn commit(&mut self, operation: &str, batch: Batch) -> Result<()> {
-        let mark = |kind| {
+        let delimiter = |kind| {
             let mut message = Message::new(kind, 0);
             let subsystem = (libc::NFNL_SUBSYS_NFTABLES as u16).to_be_bytes();
             message.raw(&[libc::AF_UNSPEC as u8, 0, subsystem[0], subsystem[1]]);
             message
         };
-        self.socket.batch(operation, mark(BATCH_BEGIN), batch.messages, mark(BATCH_END))
+        self.socket.batch(operation, delimiter(BATCH_BEGIN), batch.messages, delimiter(BATCH_END))
     }
 
     /// Whether a table exists.
     pub fn has_table(&mut self, family: Family, name: &str) -> Result<bool> {
-        let mut is_found = false;
+        let mut exists = false;
         let mut message = Message::new(SUBSYSTEM | GETTABLE, 0);
         message.raw(&[family as u8, 0, 0, 0]);
         let on_message = |_, payload: &[u8]| {
             let table = payload.get(4..).and_then(|attributes| wire::find(attributes, 1)).map(wire::text);
-            is_found |= table.as_deref() == Some(name);
+            exists |= table.as_deref() == Some(name);
         };
         self.socket.dump("list the nftables tables", message, on_message)?;
-        Ok(is_found)
+        Ok(exists)
     }
 
     /// Deletes a table if it exists.

@@ -161,65 +161,65 @@ impl Expr {
         vec![Expr::Load(field, REG_1), Expr::Equal(REG_1, octets(address.into()))]
     }
 
-    pub(super) fn write(&self, out: &mut Message, family: Family) {
-        let mut named = |name: &str, fill: &dyn Fn(&mut Message)| {
-            out.text(1, name).nest(2, |data| fill(data));
+    pub(super) fn write(&self, message: &mut Message, family: Family) {
+        let mut emit = |name: &str, fill: &dyn Fn(&mut Message)| {
+            message.text(1, name).nest(2, |data| fill(data));
         };
 
         match self {
-            Expr::Load(load, register) => write_load(*load, *register, family, &mut named),
-            Expr::Equal(register, bytes) => named("cmp", &|data| compare(data, *register, 0, bytes)),
-            Expr::NotEqual(register, bytes) => named("cmp", &|data| compare(data, *register, 1, bytes)),
-            Expr::Bits { register, mask, flip } => named("bitwise", &|data| {
+            Expr::Load(load, register) => write_load(*load, *register, family, &mut emit),
+            Expr::Equal(register, bytes) => emit("cmp", &|data| compare(data, *register, 0, bytes)),
+            Expr::NotEqual(register, bytes) => emit("cmp", &|data| compare(data, *register, 1, bytes)),
+            Expr::Bits { register, mask, flip } => emit("bitwise", &|data| {
                 data.number_be(1, *register).number_be(2, *register).number_be(3, mask.len() as u32);
                 data.nest(4, |value| write_data(value, &Data::Value(mask.to_vec())));
                 data.nest(5, |value| write_data(value, &Data::Value(flip.to_vec())));
             }),
-            Expr::Put(register, bytes) => named("immediate", &|data| {
+            Expr::Put(register, bytes) => emit("immediate", &|data| {
                 data.number_be(1, *register).nest(2, |value| write_data(value, &Data::Value(bytes.clone())));
             }),
-            Expr::SetMark(register) => set_mark(&mut named, *register),
-            Expr::SetSource(register) => set_address(&mut named, *register, family, 0),
-            Expr::SetDestination(register) => set_address(&mut named, *register, family, family.address().1),
-            Expr::XtMark(bits) => xt_mark(&mut named, *bits),
-            Expr::InSet(set, from) => lookup(&mut named, set, *from, &|_| {}),
-            Expr::NotInSet(set, from) => lookup(&mut named, set, *from, &|data| {
+            Expr::SetMark(register) => set_mark(&mut emit, *register),
+            Expr::SetSource(register) => set_address(&mut emit, *register, family, 0),
+            Expr::SetDestination(register) => set_address(&mut emit, *register, family, family.address().1),
+            Expr::XtMark(bits) => xt_mark(&mut emit, *bits),
+            Expr::InSet(set, from) => lookup(&mut emit, set, *from, &|_| {}),
+            Expr::NotInSet(set, from) => lookup(&mut emit, set, *from, &|data| {
                 data.number_be(5, LOOKUP_INVERTED);
             }),
-            Expr::InAnonymous { set, from } => lookup(&mut named, "__set%d", *from, &|data| {
+            Expr::InAnonymous { set, from } => lookup(&mut emit, "__set%d", *from, &|data| {
                 data.number_be(4, *set);
             }),
-            Expr::Verdicts(set, from) => lookup(&mut named, set, *from, &|data| {
+            Expr::Verdicts(set, from) => lookup(&mut emit, set, *from, &|data| {
                 data.number_be(3, 0);
             }),
-            Expr::LookupAnonymous { set, from, to } => lookup(&mut named, "__map%d", *from, &|data| {
+            Expr::LookupAnonymous { set, from, to } => lookup(&mut emit, "__map%d", *from, &|data| {
                 data.number_be(3, *to).number_be(4, *set);
             }),
-            Expr::Lookup { map, from, to } => lookup(&mut named, map, *from, &|data| {
+            Expr::Lookup { map, from, to } => lookup(&mut emit, map, *from, &|data| {
                 data.number_be(3, *to);
             }),
-            Expr::Random { register, modulus } => named("numgen", &|data| {
+            Expr::Random { register, modulus } => emit("numgen", &|data| {
                 data.number_be(1, *register).number_be(2, *modulus).number_be(3, 1).number_be(4, 0);
             }),
-            Expr::Hash { from, to, modulus } => named("hash", &|data| {
+            Expr::Hash { from, to, modulus } => emit("hash", &|data| {
                 data.number_be(1, *from).number_be(2, *to).number_be(3, family.address().1).number_be(4, *modulus);
                 // A fixed seed, so that rewriting the rules preserves each client's endpoint.
                 data.number_be(5, 0x5ca1_ab1e).number_be(6, 0).number_be(7, 0);
             }),
-            Expr::DestinationNat { address, port } => named("nat", &|data| {
+            Expr::DestinationNat { address, port } => emit("nat", &|data| {
                 data.number_be(1, 1).number_be(2, family as u32).number_be(3, *address).number_be(5, *port);
             }),
-            Expr::SourceNat { address } => named("nat", &|data| {
+            Expr::SourceNat { address } => emit("nat", &|data| {
                 data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);
             }),
-            Expr::Masquerade => named("masq", &|data| {
+            Expr::Masquerade => emit("masq", &|data| {
                 // Randomize source ports, so that two flows do not race for the same one.
                 data.number_be(1, 16);
             }),
-            Expr::RejectTcp => reject(&mut named, 1, 0),
-            Expr::Reject => reject(&mut named, 0, family.port_unreachable()),
-            Expr::Remember { set, from, seconds } => remember(&mut named, set, *from, *seconds),
-            Expr::Verdict(verdict) => named("immediate", &|data| {
+            Expr::RejectTcp => reject(&mut emit, 1, 0),
+            Expr::Reject => reject(&mut emit, 0, family.port_unreachable()),
+            Expr::Remember { set, from, seconds } => remember(&mut emit, set, *from, *seconds),
+            Expr::Verdict(verdict) => emit("immediate", &|data| {
                 data.number_be(1, 0).nest(2, |value| write_data(value, &Data::Verdict(verdict.clone())));
             }),
         }
@@ -243,67 +243,67 @@ fn compare(data: &mut Message, register: u32, operation: u32, bytes: &[u8]) {
 /// Writes a named expression whose data is filled in by the closure.
 type Writer<'a> = dyn FnMut(&str, &dyn Fn(&mut Message)) + 'a;
 
-fn lookup(named: &mut Writer<'_>, set: &str, from: u32, add_attributes: &dyn Fn(&mut Message)) {
-    named("lookup", &|data| {
+fn lookup(emit: &mut Writer<'_>, set: &str, from: u32, add_attributes: &dyn Fn(&mut Message)) {
+    emit("lookup", &|data| {
         data.text(1, set).number_be(2, from);
         add_attributes(data);
     });
 }
 
-fn set_mark(named: &mut Writer<'_>, register: u32) {
-    named("meta", &|data| {
+fn set_mark(emit: &mut Writer<'_>, register: u32) {
+    emit("meta", &|data| {
         data.number_be(2, META_MARK).number_be(3, register);
     });
 }
 
 /// `offset` counts from the source address.
-fn set_address(named: &mut Writer<'_>, register: u32, family: Family, offset: u32) {
+fn set_address(emit: &mut Writer<'_>, register: u32, family: Family, offset: u32) {
     const IN_PSEUDO_HEADER: u32 = 1;
     // Only IPv4 has a header checksum (NFT_PAYLOAD_CSUM_INET).
     let (checksum, checksum_offset) = if family == Family::Ipv4 { (1, 10) } else { (0, 0) };
-    named("payload", &|data| {
+    emit("payload", &|data| {
         data.number_be(5, register).number_be(2, NETWORK).number_be(3, family.source_offset() + offset);
         data.number_be(4, family.address().1).number_be(6, checksum).number_be(7, checksum_offset);
         data.number_be(8, IN_PSEUDO_HEADER);
     });
 }
 
-fn xt_mark(named: &mut Writer<'_>, bits: u32) {
-    named("match", &|data| {
+fn xt_mark(emit: &mut Writer<'_>, bits: u32) {
+    emit("match", &|data| {
         // struct xt_mark_mtinfo1: mark, mask, invert, padding.
         data.text(1, "mark").number_be(2, 1).attr(3, [bits, bits, 0, 0].map(u32::to_ne_bytes).as_flattened());
     });
 }
 
-fn reject(named: &mut Writer<'_>, reject_type: u32, code: u8) {
-    named("reject", &|data| {
+fn reject(emit: &mut Writer<'_>, reject_type: u32, code: u8) {
+    emit("reject", &|data| {
         data.number_be(1, reject_type).attr(2, &[code]);
     });
 }
 
-fn remember(named: &mut Writer<'_>, set: &str, from: u32, seconds: u32) {
+fn remember(emit: &mut Writer<'_>, set: &str, from: u32, seconds: u32) {
     const UPDATE: u32 = 1;
-    named("dynset", &|data| {
+    emit("dynset", &|data| {
         data.text(1, set).number_be(3, UPDATE).number_be(4, from).attr(6, &(u64::from(seconds) * 1000).to_be_bytes());
     });
 }
 
-fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>) {
-    let source = family.source_offset();
-    let (_, bytes) = family.address();
+fn write_load(load: Load, register: u32, family: Family, emit: &mut Writer<'_>) {
+    let source_offset = family.source_offset();
+    let (_, address_length) = family.address();
     let mut payload = |base: u32, offset: u32, length: u32| {
-        named("payload", &|data| {
+        emit("payload", &|data| {
             data.number_be(1, register).number_be(2, base).number_be(3, offset).number_be(4, length);
         });
     };
 
     match load {
-        Load::Source => payload(NETWORK, source, bytes),
-        Load::Destination => payload(NETWORK, source + bytes, bytes),
+        Load::Source => payload(NETWORK, source_offset, address_length),
+        Load::Destination => payload(NETWORK, source_offset + address_length, address_length),
         Load::DestinationPort => payload(TRANSPORT, 2, 2),
         Load::SourcePort => payload(TRANSPORT, 0, 2),
         Load::TcpFlags => payload(TRANSPORT, 13, 1),
-        Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => named("meta", &|data| {
+        Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => emit("meta", &|data| {
             let key = match load {
                 Load::Protocol => META_L4PROTO,
                 Load::Mark => META_MARK,
@@ -312,13 +312,13 @@ fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>)
             };
             data.number_be(1, register).number_be(2, key);
         }),
-        Load::ConnectionState | Load::ConnectionStatus => named("ct", &|data| {
+        Load::ConnectionState | Load::ConnectionStatus => emit("ct", &|data| {
             data.number_be(1, register).number_be(2, if load == Load::ConnectionState { 0 } else { 2 });
         }),
-        Load::SourceKind => named("fib", &|data| {
+        Load::SourceKind => emit("fib", &|data| {
             data.number_be(1, register).number_be(2, 3).number_be(3, 1);
         }),
-        Load::DestinationKind => named("fib", &|data| {
+        Load::DestinationKind => emit("fib", &|data| {
             data.number_be(1, register).number_be(2, 3).number_be(3, 2);
         }),
     }

@@ -72,7 +72,7 @@ impl Rule {
 
 impl Nft {
     pub fn filter_chains(&mut self) -> Result<Vec<FilterChain>> {
-        let chain = |payload: &Vec<u8>| {
+        let parse_chain = |payload: &Vec<u8>| {
             let attribute = |kind| wire::find(payload.get(4..)?, kind);
             (wire::text(attribute(7)?) == "filter").then_some(FilterChain {
                 table: Table::named_in(payload)?,
@@ -81,12 +81,12 @@ impl Nft {
                 drops: number(&payload[4..], 5) == Some(0),
             })
         };
-        Ok(self.list(NEWCHAIN, None, None)?.iter().filter_map(chain).collect())
+        Ok(self.list(NEWCHAIN, None, None)?.iter().filter_map(parse_chain).collect())
     }
 
     /// The rules of a chain, in order.
     pub fn rules(&mut self, table: &Table, chain: &str) -> Result<Vec<Rule>> {
-        let rule = |payload: &Vec<u8>| {
+        let parse_rule = |payload: &Vec<u8>| {
             let attributes = payload.get(4..)?;
             (wire::text(wire::find(attributes, 2)?) == chain).then_some(Rule {
                 handle: u64::from_be_bytes(wire::find(attributes, 3)?.try_into().ok()?),
@@ -94,13 +94,13 @@ impl Nft {
                 attributes: attributes.to_vec(),
             })
         };
-        Ok(self.list(NEWRULE, Some(table), Some(chain))?.iter().filter_map(rule).collect())
+        Ok(self.list(NEWRULE, Some(table), Some(chain))?.iter().filter_map(parse_rule).collect())
     }
 
     /// Whether only the process that created the table may change it.
     pub fn is_owned(&mut self, table: &Table) -> Result<bool> {
-        let owned = |payload: &Vec<u8>| number(&payload[4..], 2).is_some_and(|flags| flags & TABLE_OWNER != 0);
-        Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(owned))
+        let has_owner_flag = |payload: &Vec<u8>| number(&payload[4..], 2).is_some_and(|flags| flags & TABLE_OWNER != 0);
+        Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(has_owner_flag))
     }
 
     /// A batch that restores the table's current contents, except for elements with timeouts. `None` if the table does
@@ -150,12 +150,13 @@ impl Nft {
         Ok(())
     }
 
-    /// The payloads of all objects of the kind that `new` creates. `within`: a chain or a set of the table.
-    fn list(&mut self, new: u16, table: Option<&Table>, within: Option<&str>) -> Result<Vec<Vec<u8>>> {
+    /// The payloads of all objects of the kind that `new_message_type` creates. `parent` is a chain or a set of the
+    /// table.
+    fn list(&mut self, new_message_type: u16, table: Option<&Table>, parent: Option<&str>) -> Result<Vec<Vec<u8>>> {
         // Each GET message follows its NEW message in `enum nf_tables_msg_types`.
-        let mut message = Message::new(SUBSYSTEM | (new + 1), 0);
+        let mut message = Message::new(SUBSYSTEM | (new_message_type + 1), 0);
         message.raw(&[table.map_or(0, |table| table.family as u8), 0, 0, 0]);
-        for (kind, name) in (1..).zip(table.map(|table| table.name.as_str()).into_iter().chain(within)) {
+        for (kind, name) in (1..).zip(table.map(|table| table.name.as_str()).into_iter().chain(parent)) {
             message.text(kind, name);
         }
 
