@@ -29,11 +29,11 @@ pub(crate) struct Announcer(BTreeMap<IpAddr, (Address, u32)>);
 
 impl Announcer {
     /// Must run in the node's network namespace. A failure for one address does not affect the others.
-    pub fn reconcile(&mut self, rt: &mut Rt, uplinks: &[Uplink], wanted: &BTreeSet<IpAddr>) -> Result<()> {
+    pub fn reconcile(&mut self, rt: &mut Rt, uplinks: &[Uplink], desired: &BTreeSet<IpAddr>) -> Result<()> {
         // An address that cannot be deleted expires eventually.
-        self.0.retain(|ip, (address, _)| wanted.contains(ip) || rt.delete_address(*address).is_err());
+        self.0.retain(|ip, (address, _)| desired.contains(ip) || rt.delete_address(*address).is_err());
         let results: Vec<_> =
-            wanted.iter().map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("announcing {ip}"))).collect();
+            desired.iter().map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("announcing {ip}"))).collect();
         results.into_iter().collect()
     }
 
@@ -44,19 +44,21 @@ impl Announcer {
             .context("the node has no address of that family")?;
         let address = Address::host(uplink.device, ip, libc::RT_SCOPE_HOST);
         if !self.0.contains_key(&ip) {
-            let is_own = rt
-                .addresses()?
-                .iter()
-                .any(|other| other.ip == ip && (other.index, other.prefix) != (address.index, address.prefix));
-            ensure!(!is_own, "the address is already assigned to this machine; remove it from --load-balancer-pool");
+            let conflicts =
+                |other: &Address| other.ip == ip && (other.index, other.prefix) != (address.index, address.prefix);
+            let is_assigned = rt.addresses()?.iter().any(conflicts);
+            ensure!(
+                !is_assigned,
+                "the address is already assigned to this machine; remove it from --load-balancer-pool"
+            );
         }
 
         rt.add_expiring_address(address, ADDRESS_LIFETIME_S)?;
-        let (_, sent) = self.0.entry(ip).or_insert((address, 0));
-        if *sent >= ANNOUNCEMENTS {
+        let (_, announcements_sent) = self.0.entry(ip).or_insert((address, 0));
+        if *announcements_sent >= ANNOUNCEMENTS {
             return Ok(());
         }
-        *sent += 1;
+        *announcements_sent += 1;
         send(uplink.device, ip)
     }
 }

@@ -18,25 +18,26 @@ const MAPS: [&str; 4] = [ENDPOINTS, SERVICE_IPS, NODE_PORTS, HOST_PORTS];
 type Entries = BTreeMap<Element, Data>;
 
 /// Adds the differences to `batch`, ordered so that nothing references a missing object.
-pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
-    let mut written = Vec::new();
-    let mut dead = Vec::new();
-    let mut touched: BTreeSet<_> = differences(&from.claims, &to.claims).map(|(element, _)| element).collect();
-    for (id, bodies) in differences(&from.chains, &to.chains) {
-        touched.extend(bodies.iter().flatten().flat_map(|body| &body.elements));
+pub fn change(batch: &mut Batch, old_program: &Program, new_program: &Program) {
+    let mut chains_to_write = Vec::new();
+    let mut removed_chains = Vec::new();
+    let mut changed_elements: BTreeSet<_> =
+        differences(&old_program.claims, &new_program.claims).map(|(element, _)| element).collect();
+    for (id, bodies) in differences(&old_program.chains, &new_program.chains) {
+        changed_elements.extend(bodies.iter().flatten().flat_map(|body| &body.elements));
         match bodies.map(|body| body.filter(|body| body.plain().is_none())) {
             [None, Some(new)] => {
                 batch.add_chain(&Chain { name: id.to_string(), hook: None });
-                written.push((id, &new.lines, false));
+                chains_to_write.push((id, &new.lines, false));
             }
-            [Some(old), Some(new)] if old.lines != new.lines => written.push((id, &new.lines, true)),
-            [Some(_), None] => dead.push(id.to_string()),
+            [Some(old), Some(new)] if old.lines != new.lines => chains_to_write.push((id, &new.lines, true)),
+            [Some(_), None] => removed_chains.push(id.to_string()),
             _ => {}
         }
     }
 
     let mut removed_sets = Vec::new();
-    for difference in from.affinity_sets.diff(&to.affinity_sets) {
+    for difference in old_program.affinity_sets.diff(&new_program.affinity_sets) {
         match difference {
             DiffItem::Add(name, _) => batch.add_dynamic_set(name),
             DiffItem::Update { .. } => {}
@@ -44,13 +45,13 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
         }
     }
 
-    let before = entries(from, &touched);
-    let after = entries(to, &touched);
+    let old_entries = entries(old_program, &changed_elements);
+    let new_entries = entries(new_program, &changed_elements);
     for map in MAPS {
-        batch.delete_elements(map, &only_in(&before, &after, map).map(|(key, _)| key).collect::<Vec<_>>());
+        batch.delete_elements(map, &only_in(&old_entries, &new_entries, map).map(|(key, _)| key).collect::<Vec<_>>());
     }
 
-    for (id, lines, exists) in written {
+    for (id, lines, exists) in chains_to_write {
         let name = id.to_string();
         if exists {
             batch.flush_chain(&name);
@@ -61,13 +62,13 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     }
 
     for map in MAPS {
-        batch.add_elements(map, &only_in(&after, &before, map).collect::<Vec<_>>());
+        batch.add_elements(map, &only_in(&new_entries, &old_entries, map).collect::<Vec<_>>());
     }
 
-    for name in &dead {
+    for name in &removed_chains {
         batch.flush_chain(name);
     }
-    for name in &dead {
+    for name in &removed_chains {
         batch.delete_chain(name);
     }
     for name in removed_sets {
@@ -77,10 +78,10 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
 
 /// The keys whose values differ, with the old and new value.
 fn differences<'a, K: Ord, V: PartialEq>(
-    from: &'a OrdMap<K, V>,
-    to: &'a OrdMap<K, V>,
+    old_map: &'a OrdMap<K, V>,
+    new_map: &'a OrdMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, [Option<&'a V>; 2])> {
-    from.diff(to).map(|difference| match difference {
+    old_map.diff(new_map).map(|difference| match difference {
         DiffItem::Add(key, after) => (key, [None, Some(after)]),
         DiffItem::Update { old: (_, before), new: (key, after) } => (key, [Some(before), Some(after)]),
         DiffItem::Remove(key, before) => (key, [Some(before), None]),
@@ -97,7 +98,7 @@ fn entries(program: &Program, elements: &BTreeSet<&Element>) -> Entries {
         entries.insert(element.clone(), Data::Verdict(Verdict::Goto(chain)));
         entries.extend(
             number_endpoints(plain.unwrap_or_default())
-                .map(|(nth, to)| ((ENDPOINTS, [element.1.clone(), nth].concat()), to)),
+                .map(|(index, endpoint)| ((ENDPOINTS, [element.1.clone(), index].concat()), endpoint)),
         );
     }
     entries
@@ -110,8 +111,9 @@ fn only_in(entries: &Entries, others: &Entries, map: &str) -> impl Iterator<Item
 
 /// number from 0 : address . port
 fn number_endpoints(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
-    let value = |to: &Endpoint| Data::Value([&octets(to.ip)[..], &to.port.to_be_bytes(), &[0, 0]].concat());
-    (0u32..).map(|nth| nth.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
+    let value =
+        |endpoint: &Endpoint| Data::Value([&octets(endpoint.ip)[..], &endpoint.port.to_be_bytes(), &[0, 0]].concat());
+    (0u32..).map(|index| index.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
 
 fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
@@ -119,8 +121,8 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
     let is_protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
     match line {
         ChainRule::Balance { endpoints, sticky } => {
-            let remembering = sticky.iter().filter(|affinity| affinity.seconds > 0);
-            let mut rules: Vec<_> = remembering.flat_map(|affinity| sticky_rules(endpoints, affinity)).collect();
+            let active_affinity = sticky.iter().filter(|affinity| affinity.seconds > 0);
+            let mut rules: Vec<_> = active_affinity.flat_map(|affinity| sticky_rules(endpoints, affinity)).collect();
             match endpoints.len() {
                 ..=ENDPOINTS_WITHOUT_MAP => rules.extend(balance_rules(batch.family(), endpoints, sticky.is_some())),
                 _ => rules.push(balance_by_map(batch, endpoints, sticky.is_some())),
@@ -129,22 +131,22 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
                 batch.add_rule(chain, &[&is_protocol[..], rule].concat());
             }
         }
-        ChainRule::From(range, other) => {
+        ChainRule::From(range, target) => {
             let mut rule = Expr::within(Load::Source, *range, true);
-            rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
+            rule.push(Expr::Verdict(Verdict::Goto(target.to_string())));
             batch.add_rule(chain, &rule);
         }
-        ChainRule::FromNode(other) => {
+        ChainRule::FromNode(target) => {
             let local = u32::from(libc::RTN_LOCAL).to_ne_bytes().to_vec();
             let mut rule = vec![Expr::Load(Load::SourceKind, REG_1), Expr::Equal(REG_1, local)];
             rule.extend(Expr::add_to_mark(layout::MARK));
-            rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
+            rule.push(Expr::Verdict(Verdict::Goto(target.to_string())));
             batch.add_rule(chain, &rule);
         }
         ChainRule::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
-        ChainRule::Host(address, to) => {
+        ChainRule::Host(address, endpoint) => {
             let mut rule = address.map(|address| Expr::address_is(Load::Destination, address)).unwrap_or_default();
-            rule.extend(is_protocol.into_iter().chain(send_to(*to)));
+            rule.extend(is_protocol.into_iter().chain(send_to(*endpoint)));
             batch.add_rule(chain, &rule);
         }
         ChainRule::Drop => batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]),
@@ -152,11 +154,11 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
     }
 }
 
-pub(crate) fn send_to(to: Endpoint) -> [Expr; 3] {
-    let port = Family::of(to.ip).register_after(REG_1);
+pub(crate) fn send_to(endpoint: Endpoint) -> [Expr; 3] {
+    let port = Family::of(endpoint.ip).register_after(REG_1);
     [
-        Expr::Put(REG_1, octets(to.ip)),
-        Expr::Put(port, to.port.to_be_bytes().to_vec()),
+        Expr::Put(REG_1, octets(endpoint.ip)),
+        Expr::Put(port, endpoint.port.to_be_bytes().to_vec()),
         Expr::DestinationNat { address: REG_1, port },
     ]
 }
@@ -164,14 +166,15 @@ pub(crate) fn send_to(to: Endpoint) -> [Expr; 3] {
 /// A known client goes to its endpoint, and a new or expired one to a random endpoint. If a set is full, the next rule
 /// applies.
 fn sticky_rules(endpoints: &[Endpoint], affinity: &Affinity) -> Vec<Vec<Expr>> {
-    let known = endpoints.iter().map(|to| (to, vec![Expr::InSet(affinity.clients(to), REG_1)]));
-    let chosen = |nth| one_in(endpoints.len() as u32 - nth);
-    let rules = known.chain(endpoints.iter().zip((0..).map(chosen))).map(|(to, condition)| {
+    let known_clients =
+        endpoints.iter().map(|endpoint| (endpoint, vec![Expr::InSet(affinity.clients(endpoint), REG_1)]));
+    let random_choice = |index| one_in(endpoints.len() as u32 - index);
+    let rules = known_clients.chain(endpoints.iter().zip((0..).map(random_choice))).map(|(endpoint, condition)| {
         let mut rule = vec![Expr::Load(Load::Source, REG_1)];
         rule.extend(condition);
         rule.push(Expr::Load(Load::Source, REG_1));
-        rule.push(Expr::Remember { set: affinity.clients(to), from: REG_1, seconds: affinity.seconds });
-        rule.extend(send_to(*to));
+        rule.push(Expr::Remember { set: affinity.clients(endpoint), from: REG_1, seconds: affinity.seconds });
+        rule.extend(send_to(*endpoint));
         rule
     });
     rules.collect()
@@ -182,25 +185,25 @@ fn one_in(modulus: u32) -> Vec<Expr> {
     vec![Expr::Random { register: REG_1, modulus }, Expr::Equal(REG_1, vec![0; 4])]
 }
 
-/// A rule for each endpoint. `sticky` chooses by the client's address instead of at random.
-fn balance_rules(family: Family, endpoints: &[Endpoint], sticky: bool) -> impl Iterator<Item = Vec<Expr>> {
+/// A rule for each endpoint. `is_sticky` chooses by the client's address instead of at random.
+fn balance_rules(family: Family, endpoints: &[Endpoint], is_sticky: bool) -> impl Iterator<Item = Vec<Expr>> {
     let modulus = endpoints.len() as u32;
     let hash = family.register_after(REG_1);
-    (0..).zip(endpoints).map(move |(nth, to): (u32, _)| {
-        let condition = match (modulus - nth, sticky) {
+    (0..).zip(endpoints).map(move |(index, endpoint): (u32, _)| {
+        let condition = match (modulus - index, is_sticky) {
             (1, _) => Vec::new(),
-            (left, false) => one_in(left),
+            (remaining, false) => one_in(remaining),
             (_, true) => vec![
                 Expr::Load(Load::Source, REG_1),
                 Expr::Hash { from: REG_1, to: hash, modulus },
-                Expr::Equal(hash, nth.to_ne_bytes().to_vec()),
+                Expr::Equal(hash, index.to_ne_bytes().to_vec()),
             ],
         };
-        [condition, send_to(*to).into()].concat()
+        [condition, send_to(*endpoint).into()].concat()
     })
 }
 
-fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Vec<Expr> {
+fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], is_sticky: bool) -> Vec<Expr> {
     const TYPE_INTEGER: u32 = 4;
     let elements: Vec<_> = number_endpoints(endpoints).collect();
     let modulus = elements.len() as u32;
@@ -210,7 +213,7 @@ fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Ve
         &elements,
     );
 
-    let mut rule = if sticky {
+    let mut rule = if is_sticky {
         vec![Expr::Load(Load::Source, REG[1]), Expr::Hash { from: REG[1], to: REG[0], modulus }]
     } else {
         vec![Expr::Random { register: REG[0], modulus }]

@@ -11,31 +11,31 @@ use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, po
 
 /// Removes the node's devices, addresses, routes, tables and firewall rules from the calling thread's namespace.
 ///
-/// `own_ranges` lists the node's ranges, if they are known. `other` lists those of standalone containers, whose network
-/// has the same marks and is kept.
+/// `own_ranges` lists the node's ranges, if they are known. `standalone_ranges` lists those of standalone
+/// containers, whose network has the same marks and is kept.
 ///
 /// # Errors
 /// The kernel or the host's firewall rejects a change. The call can be repeated.
-pub fn remove_node(own_ranges: &[Cidr], other: &[Cidr]) -> Result<()> {
+pub fn remove_node(own_ranges: &[Cidr], standalone_ranges: &[Cidr]) -> Result<()> {
     let overlaps = |ranges: &[Cidr], range: Cidr| ranges.iter().any(|other_range| other_range.overlaps(&range));
-    let is_other = |range: Cidr| overlaps(other, range) && !overlaps(own_ranges, range);
+    let is_standalone = |range: Cidr| overlaps(standalone_ranges, range) && !overlaps(own_ranges, range);
     let mut rt = Rt::open()?;
     let marked = rt.routes()?.into_iter().filter(|route| route.protocol == pods::PROTOCOL);
-    let (kept, routes): (Vec<_>, Vec<_>) = marked.partition(|route| is_other(route.to));
+    let (standalone_routes, routes): (Vec<_>, Vec<_>) = marked.partition(|route| is_standalone(route.to));
 
     // The routes go last, because they identify the addresses and the tables' owner if this is interrupted.
     let ranges: Vec<_> = routes.iter().map(|route| route.to).chain(own_ranges.iter().copied()).collect();
-    let lo = rt.link("lo")?.map(|link| link.index);
+    let loopback_index = rt.link("lo")?.map(|link| link.index);
     for address in rt.addresses()? {
         let host = Cidr::host(address.ip);
-        if Some(address.index) == lo && address.prefix == host.prefix() && overlaps(&ranges, host) {
+        if Some(address.index) == loopback_index && address.prefix == host.prefix() && overlaps(&ranges, host) {
             rt.delete_address(address)?;
         }
     }
 
-    let has_network = kept.is_empty() || !routes.is_empty();
+    let has_network = standalone_routes.is_empty() || !routes.is_empty();
     for link in rt.links()? {
-        let is_pod = pods::parse_label(&link).is_some_and(|(_, ips)| !is_other(Cidr::host(ips[0])));
+        let is_pod = pods::parse_label(&link).is_some_and(|(_, ips)| !is_standalone(Cidr::host(ips[0])));
         let is_tunnel = [peers::DEVICE, encrypted::DEVICE].contains(&link.name.as_str());
         if is_pod || is_tunnel {
             rt.delete_link(link.index)?;

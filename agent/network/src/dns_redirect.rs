@@ -19,13 +19,13 @@ const PRIORITY: i32 = -99;
 /// The rules stay in the kernel when this is dropped.
 pub struct DnsRedirect {
     nft: Nft,
-    to: SocketAddr,
+    target: SocketAddr,
 }
 
 impl DnsRedirect {
-    /// Redirects port 53 on the address of `to` to the port of `to`.
-    pub fn install(to: SocketAddr) -> Result<DnsRedirect> {
-        let mut redirect = DnsRedirect { nft: Nft::open()?, to };
+    /// Redirects port 53 on the address of `target` to the port of `target`.
+    pub fn install(target: SocketAddr) -> Result<DnsRedirect> {
+        let mut redirect = DnsRedirect { nft: Nft::open()?, target };
         redirect.write()?;
         Ok(redirect)
     }
@@ -42,7 +42,7 @@ impl DnsRedirect {
 
     /// Restores the table if it was deleted, and returns whether it was.
     pub fn repair(&mut self) -> Result<bool> {
-        let is_missing = !self.nft.has_table(Family::of(self.to.ip()), TABLE)?;
+        let is_missing = !self.nft.has_table(Family::of(self.target.ip()), TABLE)?;
         if is_missing {
             self.write()?;
         }
@@ -50,8 +50,8 @@ impl DnsRedirect {
     }
 
     fn write(&mut self) -> Result<()> {
-        let ip = self.to.ip();
-        let family = Family::of(self.to.ip());
+        let ip = self.target.ip();
+        let family = Family::of(ip);
         let mut batch = Batch::new(family, TABLE);
         let port_register = family.register_after(REG_1);
         batch.add_table();
@@ -69,7 +69,7 @@ impl DnsRedirect {
                     Expr::Load(Load::DestinationPort, REG_1),
                     Expr::Equal(REG_1, DNS_PORT.to_be_bytes().to_vec()),
                     Expr::Put(REG_1, octets(ip)),
-                    Expr::Put(port_register, self.to.port().to_be_bytes().to_vec()),
+                    Expr::Put(port_register, self.target.port().to_be_bytes().to_vec()),
                     Expr::DestinationNat { address: REG_1, port: port_register },
                 ]);
                 batch.add_rule(name, &rule);

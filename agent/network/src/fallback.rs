@@ -38,20 +38,20 @@ enum Target {
 }
 
 /// The next state of a path, and whether it carries pod traffic.
-fn decide(now: Option<Detour>, mut responds: impl FnMut(Target) -> bool) -> (Option<Detour>, bool) {
-    let working = now.filter(|detour| *detour == Detour::Tunnelled);
+fn decide(current: Option<Detour>, mut responds: impl FnMut(Target) -> bool) -> (Option<Detour>, bool) {
+    let working_detour = current.filter(|detour| *detour == Detour::Tunnelled);
     if responds(Target::Pods) {
-        return (working, true);
+        return (working_detour, true);
     }
 
-    let is_testing = now == Some(Detour::Testing);
+    let is_testing = current == Some(Detour::Testing);
     if !responds(if is_testing { Target::Tunnel } else { Target::Machine }) {
-        return (now, false);
+        return (current, false);
     }
 
     // An outage may have ended between the two probes.
     match responds(Target::Pods) {
-        true => (working, true),
+        true => (working_detour, true),
         false if is_testing => (Some(Detour::Tunnelled), true),
         false => (Some(Detour::Testing), false),
     }
@@ -72,42 +72,50 @@ impl Network {
 }
 
 /// Checks the paths that are longest overdue. None when the network is gone.
-fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<Result<(), String>> {
+fn round(inner: &Weak<Mutex<Inner>>, next_checks: &mut BTreeMap<Cidr, Instant>) -> Option<Result<(), String>> {
     let mut paths = if_alive(inner, |inner| {
-        let trials = inner.routing.probes(&inner.config, |_| true).into_iter();
-        let trials = trials.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
-        trials
-            .filter(|(detour, trial)| detour.is_some() || matches!(trial.path, Some(PeerPath::Direct { .. })))
+        let probes = inner.routing.probes(&inner.config, |_| true).into_iter();
+        let probes = probes.map(|path_probe| (inner.routing.detours.get(&path_probe.to).copied(), path_probe));
+        probes
+            .filter(|(detour, path_probe)| detour.is_some() || matches!(path_probe.path, Some(PeerPath::Direct { .. })))
             .collect::<Vec<_>>()
     })?;
+
     let now = Instant::now();
-    *due = paths.iter().map(|(_, trial)| (trial.to, due.get(&trial.to).copied().unwrap_or(now))).collect();
-    paths.retain(|(_, trial)| due[&trial.to] <= now);
-    paths.sort_by_key(|(_, trial)| due[&trial.to]);
+    *next_checks = paths
+        .iter()
+        .map(|(_, path_probe)| (path_probe.to, next_checks.get(&path_probe.to).copied().unwrap_or(now)))
+        .collect();
+    paths.retain(|(_, path_probe)| next_checks[&path_probe.to] <= now);
+    paths.sort_by_key(|(_, path_probe)| next_checks[&path_probe.to]);
     paths.truncate(CONCURRENCY);
+
     let outcomes: Vec<_> = std::thread::scope(|scope| {
-        let check = |(detour, trial): &(Option<Detour>, PathProbe)| decide(*detour, |target| responds(trial, target));
+        let check =
+            |(detour, path_probe): &(Option<Detour>, PathProbe)| decide(*detour, |target| responds(path_probe, target));
         let threads: Vec<_> = paths.iter().map(|path| scope.spawn(move || check(path))).collect();
         threads.into_iter().map(|thread| thread.join().ok()).collect()
     });
 
     let mut result = Ok(());
-    for ((before, trial), outcome) in paths.iter().zip(outcomes) {
-        let Some((after, works)) = outcome else { continue };
-        due.insert(trial.to, Instant::now() + if works { RECHECK_INTERVAL } else { TICK });
+    for ((before, path_probe), outcome) in paths.iter().zip(outcomes) {
+        let Some((after, is_working)) = outcome else { continue };
+        next_checks.insert(path_probe.to, Instant::now() + if is_working { RECHECK_INTERVAL } else { TICK });
         if after != *before {
-            result = result.and(if_alive(inner, |inner| switch(inner, trial, *before, after))?);
+            result = result.and(if_alive(inner, |inner| switch(inner, path_probe, *before, after))?);
         }
     }
     Some(result)
 }
 
-fn responds(trial: &PathProbe, target: Target) -> bool {
-    let unspecified = |like: IpAddr| Cidr::around(like, 0).base();
+fn responds(path_probe: &PathProbe, target: Target) -> bool {
+    let unspecified = |ip: IpAddr| Cidr::around(ip, 0).base();
     match target {
-        Target::Pods => probe::responds(inner_address(trial.from), inner_address(trial.to)),
-        Target::Machine => trial.path.is_some_and(|way| probe::responds(unspecified(way.node_ip()), way.node_ip())),
-        Target::Tunnel => probe::responds(trial.from.base(), trial.to.base()),
+        Target::Pods => probe::responds(inner_address(path_probe.from), inner_address(path_probe.to)),
+        Target::Machine => {
+            path_probe.path.is_some_and(|path| probe::responds(unspecified(path.node_ip()), path.node_ip()))
+        }
+        Target::Tunnel => probe::responds(path_probe.from.base(), path_probe.to.base()),
     }
 }
 

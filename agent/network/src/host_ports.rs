@@ -16,11 +16,11 @@ pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
 
 pub fn save(dir: &Path, host_ports: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
     let file = dir.join(FILE);
-    let fresh = file.with_extension("json.new");
+    let temp_path = file.with_extension("json.new");
     let write = || {
         std::fs::create_dir_all(dir)?;
-        std::fs::write(&fresh, skiff_json::to_vec(host_ports)?)?;
-        std::fs::rename(&fresh, &file)
+        std::fs::write(&temp_path, skiff_json::to_vec(host_ports)?)?;
+        std::fs::rename(&temp_path, &file)
     };
     write().with_context(|| format!("write the record of host ports {}", file.display()))
 }

@@ -13,13 +13,13 @@ const RESERVED: u64 = 2;
 #[derive(Debug, Clone)]
 pub struct AddressPool {
     range: Cidr,
-    taken: BTreeSet<IpAddr>,
+    allocated: BTreeSet<IpAddr>,
     next: u64,
 }
 
 impl AddressPool {
     pub fn new(range: Cidr) -> AddressPool {
-        AddressPool { range, taken: BTreeSet::new(), next: RESERVED }
+        AddressPool { range, allocated: BTreeSet::new(), next: RESERVED }
     }
 
     /// The number of allocatable addresses.
@@ -31,14 +31,14 @@ impl AddressPool {
     pub fn allocate(&mut self) -> Option<IpAddr> {
         let last = self.range.size().saturating_sub(1);
         let span = last.checked_sub(RESERVED).filter(|span| *span > 0)?;
-        if self.taken.len() as u64 >= span {
+        if self.allocated.len() as u64 >= span {
             return None;
         }
 
         for step in 0..span {
             let offset = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
             let address = self.range.nth(offset)?;
-            if self.taken.insert(address) {
+            if self.allocated.insert(address) {
                 self.next = RESERVED + (offset - RESERVED + 1) % span;
                 return Some(address);
             }
@@ -48,11 +48,11 @@ impl AddressPool {
 
     /// Marks an address found in use; false when it is outside the range or taken.
     pub fn adopt(&mut self, address: IpAddr) -> bool {
-        self.range.contains(address) && self.taken.insert(address)
+        self.range.contains(address) && self.allocated.insert(address)
     }
 
     pub fn free(&mut self, address: IpAddr) {
-        self.taken.remove(&address);
+        self.allocated.remove(&address);
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
 /// The type number and size of a concatenation.
 pub fn concat_types(types: &[(u32, u32)]) -> (u32, u32) {
-    types.iter().fold((0, 0), |bits, part| ((bits.0 << 6) | part.0, bits.1 + part.1))
+    types.iter().fold((0, 0), |(bits, total), &(kind, length)| ((bits << 6) | kind, total + length))
 }
 
 /// A set whose keys have these types.
@@ -161,7 +161,7 @@ pub fn one_of(endpoints: usize) -> String {
 
 fn balance(batch: &mut Batch) {
     let address = batch.family().address();
-    let behind = batch.family().register_after(REG_1);
+    let after_address = batch.family().register_after(REG_1);
     let map =
         Map { data: Some(Some(concat_types(&[address, PORT]))), ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER]) };
     batch.add_map_with_typeof(&map, &skiff_netlink::nft::typeof_data::random_endpoint(batch.family()));
@@ -171,11 +171,11 @@ fn balance(batch: &mut Batch) {
         batch.add_chain(&Chain { name: name.clone(), hook: None });
         let rule = [
             Expr::Load(Load::Destination, REG_1),
-            Expr::Load(Load::Protocol, behind),
-            Expr::Load(Load::DestinationPort, behind + 1),
-            Expr::Random { register: behind + 2, modulus: count as u32 },
+            Expr::Load(Load::Protocol, after_address),
+            Expr::Load(Load::DestinationPort, after_address + 1),
+            Expr::Random { register: after_address + 2, modulus: count as u32 },
             Expr::Lookup { map: ENDPOINTS.to_owned(), from: REG_1, to: REG_1 },
-            Expr::DestinationNat { address: REG_1, port: behind },
+            Expr::DestinationNat { address: REG_1, port: after_address },
         ];
         batch.add_rule(&name, &rule);
         // Fallback for a packet that races with an update between the two map lookups.
@@ -189,7 +189,7 @@ fn add_reject_rules(batch: &mut Batch) {
 }
 
 fn services(batch: &mut Batch, service_cidr: Cidr) {
-    let behind = batch.family().register_after(REG_1);
+    let after_address = batch.family().register_after(REG_1);
     let loopback = match batch.family() {
         Family::Ipv6 => Cidr::host(Ipv6Addr::LOCALHOST.into()),
         _ => Cidr::around(Ipv4Addr::LOCALHOST, 8),
@@ -207,8 +207,8 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
         SERVICES,
         &[
             Expr::Load(Load::Destination, REG[0]),
-            Expr::Load(Load::Protocol, behind),
-            Expr::Load(Load::DestinationPort, behind + 1),
+            Expr::Load(Load::Protocol, after_address),
+            Expr::Load(Load::DestinationPort, after_address + 1),
             Expr::Verdicts(SERVICE_IPS.to_owned(), REG[0]),
         ],
     );
@@ -232,12 +232,12 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
 }
 
 fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAddr) {
-    let behind = batch.family().register_after(REG_1);
+    let after_address = batch.family().register_after(REG_1);
     batch.add_rule(
         POSTROUTING,
         &[
             Expr::Load(Load::Source, REG[0]),
-            Expr::Load(Load::Destination, behind),
+            Expr::Load(Load::Destination, after_address),
             Expr::InSet(OWN_PODS.to_owned(), REG[0]),
             Expr::Put(REG_1, octets(node_ip)),
             Expr::SourceNat { address: REG_1 },

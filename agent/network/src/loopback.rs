@@ -39,10 +39,10 @@ pub fn add_docker_resolver(namespace: &Path, pod_ip: IpAddr, dns_ip: IpAddr) -> 
     })?
 }
 
-/// Replaces the table with one for these pod addresses and their loopback ports. `inner` is the source that the pods
-/// see.
-pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Result<()> {
-    let family = Family::of(inner);
+/// Replaces the table with one for these pod addresses and their loopback ports. `source_ip` is the source that the
+/// pods see.
+pub fn write(nft: &mut Nft, source_ip: IpAddr, ports: &[(IpAddr, HostPort)]) -> Result<()> {
+    let family = Family::of(source_ip);
     if ports.is_empty() {
         if nft.has_table(family, TABLE)? {
             nft.drop_table(family, TABLE)?;
@@ -50,7 +50,7 @@ pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Resu
         return Ok(());
     }
 
-    let localhost: IpAddr = if inner.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+    let localhost: IpAddr = if source_ip.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let mut batch = Batch::new(family, TABLE);
     batch.add_table();
     batch.delete_table();
@@ -64,21 +64,24 @@ pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Resu
     }
 
     for (pod, port) in ports {
-        let at = |address: Load, number: Load| {
+        let match_port = |address: Load, number: Load| {
             let mut rule = Expr::address_is(address, port.host_ip.unwrap_or(localhost));
             rule.extend([Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![port.protocol.number()])]);
             rule.extend([Expr::Load(number, REG_1), Expr::Equal(REG_1, port.host_port.to_be_bytes().to_vec())]);
             rule
         };
 
-        let to_port = at(Load::Destination, Load::DestinationPort);
-        let from_port = at(Load::Source, Load::SourcePort);
-        let hide = vec![Expr::Put(REG_1, octets(inner)), Expr::SetSource(REG_1)];
-        batch.add_rule("request", &[to_port.clone(), Expr::address_is(Load::Source, localhost), hide].concat());
+        let to_port = match_port(Load::Destination, Load::DestinationPort);
+        let from_port = match_port(Load::Source, Load::SourcePort);
+        let rewrite_source = vec![Expr::Put(REG_1, octets(source_ip)), Expr::SetSource(REG_1)];
+        batch.add_rule(
+            "request",
+            &[to_port.clone(), Expr::address_is(Load::Source, localhost), rewrite_source].concat(),
+        );
         let translate = send_to(Endpoint { ip: *pod, port: port.container_port }).to_vec();
         batch.add_rule("translate", &[to_port, translate].concat());
         let restore = vec![Expr::Put(REG_1, octets(localhost)), Expr::SetDestination(REG_1)];
-        batch.add_rule("reply", &[from_port, Expr::address_is(Load::Destination, inner), restore].concat());
+        batch.add_rule("reply", &[from_port, Expr::address_is(Load::Destination, source_ip), restore].concat());
     }
 
     Ok(nft.commit("create the nftables table for host ports on the loopback", batch)?)

@@ -63,7 +63,7 @@ pub(crate) struct Inner {
     announcer: Announcer,
     pub routing: Routing,
     /// Endpoints may have been removed since the last [`Network::settle`].
-    lost_endpoints: bool,
+    has_lost_endpoints: bool,
     /// The tables may have changed since the repair loop saved them.
     pub is_unsaved: bool,
 }
@@ -90,7 +90,7 @@ impl Network {
     pub async fn detach(&self, uid: &str) -> Result<()> {
         let uid = uid.to_owned();
         let key = uid.clone();
-        let wire = move |inner: &mut Inner| {
+        let begin_detach = move |inner: &mut Inner| {
             let device = inner.desired.pods.get_mut(&key).and_then(|pod| {
                 pod.origin = None;
                 pod.device
@@ -99,7 +99,7 @@ impl Network {
         };
 
         // Deleting a device takes about 30 ms, shared by concurrent deletions, so it runs outside the lock.
-        if let (namespace, Some(device)) = self.with(wire).await? {
+        if let (namespace, Some(device)) = self.with(begin_detach).await? {
             let delete = move || netns::inside_file(&namespace, || Rt::open()?.delete_link(device))?;
             tokio::task::spawn_blocking(delete).await??;
         }
@@ -110,8 +110,8 @@ impl Network {
     /// The pods that are attached, by uid.
     pub fn pods(&self) -> Vec<AttachedPod> {
         let inner = self.inner.lock();
-        let real = inner.desired.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
-        real.map(|(uid, pod)| AttachedPod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
+        let workloads = inner.desired.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
+        workloads.map(|(uid, pod)| AttachedPod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
     }
 
     /// A warning about the features that are unavailable without nftables, and the fix.
@@ -191,7 +191,7 @@ impl Network {
     /// would reset their retransmissions.
     pub async fn settle(&self) -> Result<()> {
         let has_pending = |inner: &mut Inner| {
-            if std::mem::take(&mut inner.lost_endpoints) {
+            if std::mem::take(&mut inner.has_lost_endpoints) {
                 inner.stacks.iter_mut().try_fold(false, |has_any, stack| Ok(has_any || stack.has_unreplied_flows()?))
             } else {
                 Ok(false)
@@ -215,43 +215,44 @@ impl Network {
 
     /// Probes the path to each other node's pods. A failing path takes several seconds.
     pub async fn probe(&self) -> Result<Vec<ProbeResult>> {
-        let (namespace, trials) = self
+        let (namespace, path_probes) = self
             .with(|inner| Ok((inner.namespace.try_clone()?, inner.routing.probes(&inner.config, |_| true))))
             .await?;
-        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::all(&trials))).await??)
+        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::all(&path_probes))).await??)
     }
 
     /// Returns those of `nodes` whose pod addresses do not respond. A working path costs one packet.
     pub async fn unreachable(&self, nodes: Vec<String>) -> Result<Vec<String>> {
-        let chosen = move |inner: &mut Inner| {
-            let trials = inner.routing.probes(&inner.config, |name| nodes.iter().any(|node| node == name));
-            Ok((inner.namespace.try_clone()?, trials))
+        let select_probes = move |inner: &mut Inner| {
+            let path_probes = inner.routing.probes(&inner.config, |name| nodes.iter().any(|node| node == name));
+            Ok((inner.namespace.try_clone()?, path_probes))
         };
-        let (namespace, trials) = self.with(chosen).await?;
+        let (namespace, path_probes) = self.with(select_probes).await?;
 
-        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::silent(&trials))).await??)
+        Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::silent(&path_probes)))
+            .await??)
     }
 
     /// Like [`Network::probe`] for one node, after discovering and applying the path MTU.
     pub async fn probe_node(&self, node: String) -> Result<Vec<ProbeResult>> {
-        let chosen = move |inner: &mut Inner| {
+        let select_probes = move |inner: &mut Inner| {
             inner.ensure_guard()?;
             Ok((inner.namespace.try_clone()?, inner.routing.probes(&inner.config, |name| name == node)))
         };
-        let (namespace, trials) = self.with(chosen).await?;
+        let (namespace, path_probes) = self.with(select_probes).await?;
         let inner = self.inner.clone();
 
-        let run_probe = move |mut trial: probe::PathProbe| {
-            if let Some(mtu) = probe::path_mtu(&trial) {
-                trial.mtu = mtu;
+        let run_probe = move |mut path_probe: probe::PathProbe| {
+            if let Some(mtu) = probe::path_mtu(&path_probe) {
+                path_probe.mtu = mtu;
                 let Inner { routing, rt, config, .. } = &mut *inner.lock();
-                routing.set_mtu(rt, config, &trial)?;
+                routing.set_mtu(rt, config, &path_probe)?;
             }
-            anyhow::Ok(probe::probe_path(&trial))
+            anyhow::Ok(probe::probe_path(&path_probe))
         };
 
         tokio::task::spawn_blocking(move || {
-            netns::inside_file(&namespace, || trials.into_iter().map(run_probe).collect::<Result<_>>())
+            netns::inside_file(&namespace, || path_probes.into_iter().map(run_probe).collect::<Result<_>>())
         })
         .await??
     }
@@ -271,9 +272,9 @@ impl Network {
         let thread = std::thread::Builder::new().name(name.into());
         let inner = Arc::downgrade(&self.inner);
         let (publisher, rounds) = tokio::sync::watch::channel(Ok(()));
-        let (exited, exit) = tokio::sync::oneshot::channel();
+        let (exit_sender, exit) = tokio::sync::oneshot::channel();
 
-        let run = move || exited.send(work(inner, &publisher));
+        let run = move || exit_sender.send(work(inner, &publisher));
         netns::inside_file(&namespace, || thread.spawn(run))?.context("start a thread")?;
         Ok(Worker { rounds, exit })
     }
@@ -300,8 +301,8 @@ impl Inner {
         let addresses = rt.addresses()?;
         let routes = rt.routes()?;
         // CNI plugins add routes inside the pod CIDR.
-        let foreign = if config.plugins { &[] } else { &routes[..] };
-        config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, foreign))?;
+        let host_routes = if config.plugins { &[] } else { &routes[..] };
+        config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, host_routes))?;
 
         let loopback = rt.link("lo")?.context("there is no loopback device")?.index;
         rt.set_up(loopback)?;
@@ -316,7 +317,7 @@ impl Inner {
             desired: DesiredNetwork::default(),
             announcer: Announcer::default(),
             routing: Routing::default(),
-            lost_endpoints: false,
+            has_lost_endpoints: false,
             is_unsaved: false,
             config,
         };
@@ -348,11 +349,11 @@ impl Inner {
     }
 
     fn adopt_pods(&mut self, links: &[Link], routes: &[Route]) {
-        let remembered = host_ports::load(&self.config.state_dir);
+        let saved_ports = host_ports::load(&self.config.state_dir);
         for link in links {
             let Some((uid, ips)) = pods::parse_label(link) else { continue };
             if ips.iter().all(|ip| self.stacks.iter_mut().any(|stack| stack.pool.adopt(*ip))) {
-                let host_ports = remembered.get(&uid).cloned().unwrap_or_default();
+                let host_ports = saved_ports.get(&uid).cloned().unwrap_or_default();
                 let is_open = ips.iter().all(|ip| pods::is_open(routes, link.index, *ip));
                 self.desired
                     .pods
@@ -392,7 +393,7 @@ impl Inner {
         );
 
         let ips = self.allocate_ips()?;
-        let wire = VethSpec {
+        let spec = VethSpec {
             uid,
             node: &self.namespace,
             pod: &namespace,
@@ -400,7 +401,7 @@ impl Inner {
             mtu: self.routing.pod_mtu(&self.config),
             options: &options,
         };
-        let connected = pods::connect(&mut self.rt, &wire);
+        let connected = pods::connect(&mut self.rt, &spec);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
 
         let has_host_ports = !options.host_ports.is_empty();
@@ -424,9 +425,9 @@ impl Inner {
     /// Allocates one address per family, or none.
     fn allocate_ips(&mut self) -> Result<Vec<IpAddr>> {
         let ips: Vec<_> = self.stacks.iter_mut().map_while(|stack| stack.pool.allocate()).collect();
-        let Some(full) = self.stacks.get(ips.len()) else { return Ok(ips) };
-        let capacity = full.pool.capacity();
-        let range = full.ranges.pods;
+        let Some(exhausted) = self.stacks.get(ips.len()) else { return Ok(ips) };
+        let capacity = exhausted.pool.capacity();
+        let range = exhausted.ranges.pods;
         self.free(&ips);
         anyhow::bail!(
             "all {capacity} pod addresses of {range} are taken; run fewer pods or use a larger per-node range"
@@ -496,17 +497,17 @@ impl Inner {
     fn admit(&mut self, uid: &str, device: u32, ips: &[IpAddr]) -> Result<()> {
         self.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(uid, ips, &self.desired))?;
         // The device is down if its policies could not be enforced earlier.
-        let raised = pods::bring_up(&mut self.rt, device, ips);
-        match raised.and_then(|()| ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip))) {
+        let brought_up = pods::bring_up(&mut self.rt, device, ips);
+        match brought_up.and_then(|()| ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip))) {
             // The veth pair disappears when the pod dies.
             Err(error) if error.is_not_found() => Ok(()),
-            opened => opened.with_context(|| format!("add route to pod {uid}")),
+            result => result.with_context(|| format!("add route to pod {uid}")),
         }
     }
 
     fn set_services(&mut self, state: ServiceState) -> Result<()> {
         self.desired.services = state;
-        self.lost_endpoints |= self.reprogram()?;
+        self.has_lost_endpoints |= self.reprogram()?;
         if let Err(error) = self.sync_loopback() {
             tracing::warn!("ports on the loopback are not served: {error:#}");
         }
@@ -523,7 +524,7 @@ impl Inner {
     fn reprogram(&mut self) -> Result<bool> {
         self.is_unsaved = true;
         self.ensure_guard()?;
-        self.stacks.iter_mut().try_fold(false, |lost, stack| Ok(stack.reprogram(&self.desired)? || lost))
+        self.stacks.iter_mut().try_fold(false, |has_lost, stack| Ok(stack.reprogram(&self.desired)? || has_lost))
     }
 
     fn sync_host_ports(&mut self) -> Result<()> {
@@ -568,11 +569,11 @@ pub(crate) fn if_alive<T>(inner: &Weak<Mutex<Inner>>, work: impl FnOnce(&mut Inn
 
 /// Finds the device and subnet of a node address.
 pub(crate) fn uplink(ip: IpAddr, addresses: &[Address], links: &[Link]) -> Result<Uplink> {
-    let held = addresses.iter().find(|address| address.ip == ip).with_context(|| {
+    let assigned = addresses.iter().find(|address| address.ip == ip).with_context(|| {
         format!(
             "no network device has the node's address {ip}; specify the address by which other nodes reach this one"
         )
     })?;
-    let link = links.iter().find(|link| link.index == held.index).context("a network device vanished")?;
-    Ok(Uplink { device: link.index, subnet: Cidr::around(ip, held.prefix), mtu: link.mtu })
+    let link = links.iter().find(|link| link.index == assigned.index).context("a network device vanished")?;
+    Ok(Uplink { device: link.index, subnet: Cidr::around(ip, assigned.prefix), mtu: link.mtu })
 }

@@ -7,7 +7,7 @@ use skiff_netlink::Cidr;
 use skiff_netlink::route::{Address, Link, Neighbour, Route, Rt};
 
 /// Maximum items listed in one log line.
-const NAMED_MAX: usize = 8;
+const LISTED_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct Observed {
@@ -49,11 +49,11 @@ impl Observed {
 
     /// Whether a route with this destination and next hop exists. The kernel lists an unreachable IPv6 route on the
     /// loopback device.
-    pub fn has_route(&self, wanted: &Route) -> bool {
-        self.routes.get(&wanted.to).into_iter().flatten().any(|route| {
-            (route.kind, route.via) == (wanted.kind, wanted.via)
-                && (wanted.device.is_none() || route.device == wanted.device)
-                && (wanted.source.is_none() || route.source == wanted.source)
+    pub fn has_route(&self, desired: &Route) -> bool {
+        self.routes.get(&desired.to).into_iter().flatten().any(|route| {
+            (route.kind, route.via) == (desired.kind, desired.via)
+                && (desired.device.is_none() || route.device == desired.device)
+                && (desired.source.is_none() || route.source == desired.source)
         })
     }
 }
@@ -77,6 +77,6 @@ impl Repairs {
 
 /// The first few items, and how many more there are.
 pub fn summary(items: &[String]) -> String {
-    let (named, rest) = items.split_at(items.len().min(NAMED_MAX));
-    named.join(", ") + &if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) }
+    let (listed, rest) = items.split_at(items.len().min(LISTED_MAX));
+    listed.join(", ") + &if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) }
 }

@@ -19,8 +19,8 @@ pub const UDP_PORT: u16 = 4789;
 
 /// Per-packet overlay overhead: IP and UDP, then WireGuard's header and tag, or VXLAN's header and Ethernet.
 pub fn overhead_bytes(config: &Config) -> u32 {
-    let outer = if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 48 } else { 28 };
-    outer + if config.overlay == Overlay::Wireguard { 32 } else { 22 }
+    let outer_headers = if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 48 } else { 28 };
+    outer_headers + if config.overlay == Overlay::Wireguard { 32 } else { 22 }
 }
 
 /// The device and subnet of a node address.
@@ -52,17 +52,18 @@ impl PeerPath {
 pub fn desired_paths(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, PeerPath> {
     let is_other =
         |peer: &&Peer| peer.name != config.node && !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip));
-    let peer_ranges = peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to)));
+    let peer_ranges =
+        peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |pod_cidr| (peer, *pod_cidr)));
     peer_ranges
-        .filter(|(_, to)| own_pods(config, *to).is_some_and(|local_range| !local_range.overlaps(to)))
-        .filter_map(|(peer, to)| Some((to, peer_path(config.overlay, uplinks, peer, to)?)))
+        .filter(|(_, pod_cidr)| own_pods(config, *pod_cidr).is_some_and(|local_range| !local_range.overlaps(pod_cidr)))
+        .filter_map(|(peer, pod_cidr)| Some((pod_cidr, peer_path(config.overlay, uplinks, peer, pod_cidr)?)))
         .collect()
 }
 
 /// A plain route needs both nodes to have an address of the pods' family; the overlay carries either.
-fn peer_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<PeerPath> {
+fn peer_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, pod_cidr: Cidr) -> Option<PeerPath> {
     let address = |uplink: &Uplink| peer.node_ips.iter().copied().find(|ip| uplink.subnet.is_of_family(*ip));
-    if let Some(uplink) = uplinks.iter().find(|uplink| uplink.subnet.is_of_family(to.base()))
+    if let Some(uplink) = uplinks.iter().find(|uplink| uplink.subnet.is_of_family(pod_cidr.base()))
         && let Some(node_ip) = address(uplink)
         && (overlay == Overlay::Direct || overlay == Overlay::Auto && uplink.subnet.contains(node_ip))
     {
@@ -83,9 +84,9 @@ pub(crate) fn overlay_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) ->
     }
 }
 
-/// This node's pods of the same family as others.
-pub(crate) fn own_pods(config: &Config, others: Cidr) -> Option<Cidr> {
-    config.ranges.iter().map(|ranges| ranges.pods).find(|local_range| local_range.is_of_family(others.base()))
+/// This node's pod CIDR in the family of `range`.
+pub(crate) fn own_pods(config: &Config, range: Cidr) -> Option<Cidr> {
+    config.ranges.iter().map(|ranges| ranges.pods).find(|local_range| local_range.is_of_family(range.base()))
 }
 
 /// Derives the overlay device's MAC address from the node's first pod CIDR, so that it need not be published.
@@ -101,12 +102,12 @@ pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
 
 /// Creates the overlay device if needed, and returns its index.
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
-    if let ([local, ..], [first, ..]) = (&config.node_ips[..], &config.ranges[..]) {
-        let found = rt.link(DEVICE)?;
-        let mac = tunnel_mac(first.pods);
-        if found.as_ref().is_none_or(|link| link.mac != Some(mac) || link.tunnel_source != Some(*local)) {
-            found.map_or(Ok(()), |link| rt.delete_link(link.index))?;
-            rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, mac, mtu)?;
+    if let ([node_ip, ..], [first_ranges, ..]) = (&config.node_ips[..], &config.ranges[..]) {
+        let existing = rt.link(DEVICE)?;
+        let mac = tunnel_mac(first_ranges.pods);
+        if existing.as_ref().is_none_or(|link| link.mac != Some(mac) || link.tunnel_source != Some(*node_ip)) {
+            existing.map_or(Ok(()), |link| rt.delete_link(link.index))?;
+            rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *node_ip, mac, mtu)?;
         }
     }
     bring_up(rt, config, DEVICE, mtu)
@@ -124,42 +125,53 @@ pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> 
 }
 
 /// The overlay next hop, which exists only as a neighbour entry. For IPv6 it must be link-local.
-pub(crate) fn gateway(to: Cidr) -> IpAddr {
+pub(crate) fn gateway(pod_cidr: Cidr) -> IpAddr {
     let link_local: u128 =
-        0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |bits, byte| bits << 8 | u128::from(byte));
-    if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
+        0xfe80 << 112 | tunnel_mac(pod_cidr).into_iter().fold(0, |bits, byte| bits << 8 | u128::from(byte));
+    if pod_cidr.base().is_ipv4() { pod_cidr.base() } else { IpAddr::V6(link_local.into()) }
 }
 
-pub(crate) fn route(tunnel: u32, to: Cidr, peer_path: PeerPath) -> Route {
+pub(crate) fn route(tunnel: u32, pod_cidr: Cidr, peer_path: PeerPath) -> Route {
     match peer_path {
-        PeerPath::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
-        PeerPath::Encrypted { .. } => Route::direct(to, tunnel, PROTOCOL),
-        PeerPath::Tunnel { .. } => {
-            Route { via: Some(gateway(to)), onlink: to.base().is_ipv4(), ..Route::direct(to, tunnel, PROTOCOL) }
+        PeerPath::Direct { node_ip, device } => {
+            Route { via: Some(node_ip), ..Route::direct(pod_cidr, device, PROTOCOL) }
         }
+        PeerPath::Encrypted { .. } => Route::direct(pod_cidr, tunnel, PROTOCOL),
+        PeerPath::Tunnel { .. } => Route {
+            via: Some(gateway(pod_cidr)),
+            onlink: pod_cidr.base().is_ipv4(),
+            ..Route::direct(pod_cidr, tunnel, PROTOCOL)
+        },
     }
 }
 
 /// Installs a path, replacing any other to that range. `tunnel` is the overlay device. This node sends ICMP errors for
 /// packets larger than `mtu`.
-pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, peer_path: PeerPath, mtu: Option<u32>) -> Result<()> {
-    let mut route = Route { mtu, ..route(tunnel, to, peer_path) };
+pub fn open(
+    rt: &mut Rt,
+    config: &Config,
+    tunnel: u32,
+    pod_cidr: Cidr,
+    peer_path: PeerPath,
+    mtu: Option<u32>,
+) -> Result<()> {
+    let mut route = Route { mtu, ..route(tunnel, pod_cidr, peer_path) };
     if let PeerPath::Tunnel { node_ip, mac } = peer_path {
         rt.add_forwarding(tunnel, mac, node_ip)?;
-        rt.add_neighbour(tunnel, gateway(to), mac)?;
+        rt.add_neighbour(tunnel, gateway(pod_cidr), mac)?;
     }
     if !matches!(peer_path, PeerPath::Direct { .. }) {
-        route.source = own_pods(config, to).map(|local_range| local_range.base());
+        route.source = own_pods(config, pod_cidr).map(|local_range| local_range.base());
     }
     rt.add_route(&route)
 }
 
 /// Removes a path.
-pub fn close(rt: &mut Rt, tunnel: u32, to: Cidr, peer_path: PeerPath) -> Result<()> {
-    rt.delete_route(&route(tunnel, to, peer_path))?;
+pub fn close(rt: &mut Rt, tunnel: u32, pod_cidr: Cidr, peer_path: PeerPath) -> Result<()> {
+    rt.delete_route(&route(tunnel, pod_cidr, peer_path))?;
     match peer_path {
         PeerPath::Tunnel { node_ip, mac } if tunnel != 0 => {
-            rt.delete_neighbour(tunnel, gateway(to))?;
+            rt.delete_neighbour(tunnel, gateway(pod_cidr))?;
             rt.delete_forwarding(tunnel, mac, node_ip)
         }
         _ => Ok(()),

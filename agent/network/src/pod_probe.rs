@@ -81,20 +81,21 @@ impl ProbePod {
     }
 }
 
-fn unspecified_like(like: IpAddr) -> IpAddr {
-    Cidr::around(like, 0).base()
+fn unspecified_like(ip: IpAddr) -> IpAddr {
+    Cidr::around(ip, 0).base()
 }
 
 fn run(check: &Check, dns_ip: Option<IpAddr>, mtu: u32) -> Result<(), String> {
-    let connect = |to: SocketAddr| {
-        retry(|| TcpStream::connect_timeout(&to, TIMEOUT).map(drop)).map_err(|reason| format!("TCP to {to}: {reason}"))
+    let connect = |address: SocketAddr| {
+        retry(|| TcpStream::connect_timeout(&address, TIMEOUT).map(drop))
+            .map_err(|reason| format!("TCP to {address}: {reason}"))
     };
     match check {
         Check::Dns(name) => {
             let server = dns_ip.ok_or("the node has no cluster DNS address")?;
             retry(|| resolve(server, name)).map_err(|reason| format!("query for {name} at {server}: {reason}"))
         }
-        Check::Service(to) => connect(*to),
+        Check::Service(address) => connect(*address),
         Check::Pod(ip) => {
             connect((*ip, PORT).into())?;
             retry(|| probe::echo(unspecified_like(*ip), *ip, mtu))
@@ -104,7 +105,12 @@ fn run(check: &Check, dns_ip: Option<IpAddr>, mtu: u32) -> Result<(), String> {
 }
 
 fn retry(attempt: impl Fn() -> io::Result<()>) -> Result<(), String> {
-    (1..TRIES).fold(attempt(), |last, _| last.or_else(|_| attempt())).map_err(|error| match error.kind() {
+    let mut result = attempt();
+    for _ in 1..TRIES {
+        result = result.or_else(|_| attempt());
+    }
+
+    result.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "timed out".into(),
         _ => error.to_string(),
     })

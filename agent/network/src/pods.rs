@@ -49,8 +49,8 @@ fn gateway(pod_ip: IpAddr) -> IpAddr {
 /// XOR-folds an address to four bytes. Addresses that differ only within 32 consecutive bits stay distinct.
 pub fn folded(ip: IpAddr) -> [u8; 4] {
     let mut folded = [0; 4];
-    for (at, byte) in octets(ip).iter().enumerate() {
-        folded[at % 4] ^= byte;
+    for (index, byte) in octets(ip).iter().enumerate() {
+        folded[index % 4] ^= byte;
     }
     folded
 }
@@ -63,10 +63,10 @@ pub fn label(uid: &str, ips: &[IpAddr]) -> String {
 /// Parses the pod UID and addresses from a device alias.
 pub fn parse_label(link: &Link) -> Option<(String, Vec<IpAddr>)> {
     let mut fields = link.alias.split(' ');
-    let mark = fields.next()?;
+    let prefix = fields.next()?;
     let uid = fields.next()?;
     let ips: Vec<IpAddr> = fields.map(|ip| ip.parse().ok()).collect::<Option<_>>()?;
-    (mark == LABEL && !ips.is_empty()).then_some((uid.to_owned(), ips))
+    (prefix == LABEL && !ips.is_empty()).then_some((uid.to_owned(), ips))
 }
 
 /// The specification of a veth pair.
@@ -88,10 +88,11 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
     let pod_end = VethEnd { name: INSIDE, mac: Some(mac), namespace: Some(spec.pod.as_fd()) };
     rt.add_veth(node_end, pod_end, spec.mtu, &label(spec.uid, spec.ips))?;
 
-    let gone = || Error::new(format!("find the new device {name}"), std::io::Error::from(std::io::ErrorKind::NotFound));
-    let index = rt.link(&name)?.ok_or_else(gone)?.index;
+    let not_found =
+        || Error::new(format!("find the new device {name}"), std::io::Error::from(std::io::ErrorKind::NotFound));
+    let index = rt.link(&name)?.ok_or_else(not_found)?.index;
 
-    let finish = (|| {
+    let configured = (|| {
         netns::inside_file(spec.node, || {
             if spec.ips.iter().all(IpAddr::is_ipv4) {
                 // No link-local address: removing one makes the kernel scan the whole conntrack table.
@@ -104,7 +105,7 @@ pub fn connect(rt: &mut Rt, spec: &VethSpec<'_>) -> Result<u32> {
         netns::inside_file(spec.pod, || configure_inside(spec))?
     })();
 
-    if let Err(error) = finish {
+    if let Err(error) = configured {
         rt.delete_link(index)?;
         return Err(error);
     }
@@ -142,8 +143,8 @@ pub fn open(rt: &mut Rt, index: u32, ip: IpAddr) -> Result<()> {
 
 /// Whether the route to the pod exists.
 pub fn is_open(routes: &[Route], index: u32, ip: IpAddr) -> bool {
-    let way = pod_route(index, ip);
-    routes.iter().any(|route| (route.to, route.device) == (way.to, way.device))
+    let expected = pod_route(index, ip);
+    routes.iter().any(|route| (route.to, route.device) == (expected.to, expected.device))
 }
 
 fn configure_inside(spec: &VethSpec<'_>) -> Result<()> {
@@ -153,10 +154,10 @@ fn configure_inside(spec: &VethSpec<'_>) -> Result<()> {
         rt.set_up(link.index)?;
     }
 
-    let Some(inside) = links.iter().find(|link| link.name == INSIDE) else {
+    let Some(pod_device) = links.iter().find(|link| link.name == INSIDE) else {
         return Err(Error::new("find eth0 in the pod", std::io::Error::from(std::io::ErrorKind::NotFound)));
     };
-    let index = inside.index;
+    let index = pod_device.index;
 
     for &ip in spec.ips {
         rt.add_address(Address::host(index, ip, libc::RT_SCOPE_UNIVERSE))?;

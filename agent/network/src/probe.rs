@@ -59,6 +59,7 @@ pub struct ProbeResult {
 struct ProbeResponses {
     /// An echo to the peer's node address.
     machine: bool,
+    /// An echo of `SMALL_BYTES` to the peer's address in its pod CIDR.
     small: bool,
     /// An echo of the full pod MTU.
     large: bool,
@@ -70,8 +71,8 @@ struct ProbeResponses {
 pub(crate) fn all(path_probes: &[PathProbe]) -> Vec<ProbeResult> {
     let run_batch = |batch: &[PathProbe]| {
         std::thread::scope(|scope| {
-            let running: Vec<_> = batch.iter().map(|path_probe| scope.spawn(move || probe_path(path_probe))).collect();
-            running.into_iter().flat_map(|thread| thread.join()).collect::<Vec<_>>()
+            let threads: Vec<_> = batch.iter().map(|path_probe| scope.spawn(move || probe_path(path_probe))).collect();
+            threads.into_iter().flat_map(|thread| thread.join()).collect::<Vec<_>>()
         })
     };
     path_probes.chunks(CONCURRENCY).flat_map(run_batch).collect()
@@ -94,25 +95,30 @@ pub(crate) fn path_mtu(path_probe: &PathProbe) -> Option<u32> {
     path_probe.path?;
     let from = inner_address(path_probe.from);
     let to = inner_address(path_probe.to);
-    let least = path_probe.mtu_max.min(if to.is_ipv4() { 576 } else { 1280 });
-    FIRST_ECHOES_MS.iter().find_map(|ms| echoes(from, to, &[least], Duration::from_millis(*ms), true).ok())?;
+    let min_mtu = path_probe.mtu_max.min(if to.is_ipv4() { 576 } else { 1280 });
+    FIRST_ECHOES_MS
+        .iter()
+        .find_map(|ms| echoes(from, to, &[min_mtu], Duration::from_millis(*ms), Fragmentation::Forbidden).ok())?;
+
     // Send each size twice, so that packet loss is not mistaken for a low MTU.
-    let largest = |sizes: &[u32]| echoes(from, to, &sizes.repeat(2), PROBE_TIMEOUT, true).ok();
+    let largest = |sizes: &[u32]| echoes(from, to, &sizes.repeat(2), PROBE_TIMEOUT, Fragmentation::Forbidden).ok();
+    let mtu = search_mtu(min_mtu, path_probe.mtu_max, largest);
+
     // Confirm the result, so that a transient outage is not mistaken for one either.
-    Some(search_mtu(least, path_probe.mtu_max, largest))
-        .filter(|mtu| *mtu == path_probe.mtu_max || largest(&[*mtu + 1, *mtu]) == Some(*mtu))
+    let is_confirmed = mtu == path_probe.mtu_max || largest(&[mtu + 1, mtu]) == Some(mtu);
+    is_confirmed.then_some(mtu)
 }
 
 /// Searches for the largest size that passes. `largest` returns the greatest passing size from a descending list.
-fn search_mtu(mut passes: u32, mut most: u32, largest: impl Fn(&[u32]) -> Option<u32>) -> u32 {
-    passes = largest(&[most]).unwrap_or(passes);
-    while passes < most {
-        let step = (most - passes).div_ceil(SIZES_PER_ROUND);
-        let sizes: Vec<_> = (passes + 1..=most).rev().step_by(step as usize).collect();
-        passes = largest(&sizes).unwrap_or(passes);
-        most = sizes.iter().rfind(|size| **size > passes).map_or(passes, |lost| lost - 1);
+fn search_mtu(mut lower_bound: u32, mut upper_bound: u32, largest: impl Fn(&[u32]) -> Option<u32>) -> u32 {
+    lower_bound = largest(&[upper_bound]).unwrap_or(lower_bound);
+    while lower_bound < upper_bound {
+        let step = (upper_bound - lower_bound).div_ceil(SIZES_PER_ROUND);
+        let sizes: Vec<_> = (lower_bound + 1..=upper_bound).rev().step_by(step as usize).collect();
+        lower_bound = largest(&sizes).unwrap_or(lower_bound);
+        upper_bound = sizes.iter().rfind(|size| **size > lower_bound).map_or(lower_bound, |lost| lost - 1);
     }
-    passes
+    lower_bound
 }
 
 fn passes(attempt: &dyn Fn() -> io::Result<()>) -> bool {
@@ -133,7 +139,7 @@ pub(crate) fn silent(path_probes: &[PathProbe]) -> Vec<String> {
         for path_probe in path_probes {
             let from = inner_address(path_probe.from);
             let to = inner_address(path_probe.to);
-            if echoes(from, to, &[SMALL_BYTES], QUICK_ECHO_TIMEOUT, false).is_err() {
+            if echoes(from, to, &[SMALL_BYTES], QUICK_ECHO_TIMEOUT, Fragmentation::Allowed).is_err() {
                 retries.push(scope.spawn(move || (!responds(from, to)).then(|| path_probe.node.clone())));
             }
         }
@@ -194,12 +200,18 @@ fn datagram(from: IpAddr, to: IpAddr) -> io::Result<()> {
 
 /// One echo round trip of this size.
 pub(crate) fn echo(from: IpAddr, to: IpAddr, bytes: u32) -> io::Result<()> {
-    echoes(from, to, &[bytes.clamp(SMALL_BYTES, u16::MAX.into())], PROBE_TIMEOUT, false).map(drop)
+    echoes(from, to, &[bytes.clamp(SMALL_BYTES, u16::MAX.into())], PROBE_TIMEOUT, Fragmentation::Allowed).map(drop)
 }
 
-/// The largest size that is echoed in time. A reply to the first size returns immediately. `no_fragment` disables
-/// fragmentation, ignoring the cached path MTU.
-fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], within: Duration, no_fragment: bool) -> io::Result<u32> {
+#[derive(Clone, Copy, PartialEq)]
+enum Fragmentation {
+    Allowed,
+    /// Also ignores the cached path MTU.
+    Forbidden,
+}
+
+/// The largest size that is echoed in time. A reply to the first size returns immediately.
+fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], timeout: Duration, fragmentation: Fragmentation) -> io::Result<u32> {
     // The payload is all zeros, so the checksum covers only the header; for IPv6 the kernel computes it. Only IPv4 raw
     // sockets return the IP header.
     let (protocol, request, reply, header, header_returned) = match to {
@@ -208,9 +220,9 @@ fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], within: Duration, no_fragment
     };
 
     let socket = UdpSocket::from(dial(SockType::Raw, Some(protocol), from, (to, 0).into())?);
-    socket.set_read_timeout(Some(within))?;
+    socket.set_read_timeout(Some(timeout))?;
     setsockopt(&socket, sockopt::RcvBufForce, &(2 << 20))?;
-    if no_fragment {
+    if fragmentation == Fragmentation::Forbidden {
         never_fragment(&socket, to)?;
     }
 
@@ -220,17 +232,17 @@ fn echoes(from: IpAddr, to: IpAddr, sizes: &[u32], within: Duration, no_fragment
     // The first send may fail with an ICMP error for the previous packet.
     let sent = sizes.iter().filter(|size| send(size).or_else(|_| send(size)).is_ok()).count();
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut largest = None;
     while sent > 0 && largest.as_ref() != sizes.first() {
         // Replies that arrived in time still count if this thread was delayed, up to a limit.
-        let is_late = started.elapsed() >= within;
+        let is_late = started_at.elapsed() >= timeout;
         socket.set_nonblocking(is_late)?;
-        match socket.recv(&mut packet).map(|got| (got + header - header_returned) as u32) {
+        match socket.recv(&mut packet).map(|length| (length + header - header_returned) as u32) {
             Ok(size) if packet[header_returned] == reply && sizes.contains(&size) && Some(size) > largest => {
                 largest = Some(size)
             }
-            Ok(_) if started.elapsed() < 4 * within => {}
+            Ok(_) if started_at.elapsed() < 4 * timeout => {}
             _ if is_late => break,
             // A firewall rejection does not count as a reply.
             _ => {}

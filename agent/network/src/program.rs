@@ -148,7 +148,7 @@ pub struct Program {
 }
 
 /// Decrements a count, and removes it at zero.
-fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
+fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
     match counts.get_mut(&key) {
         Some(count) if *count > 1 => *count -= 1,
         _ => {
@@ -169,16 +169,16 @@ impl Program {
         for (key, port) in self.services.differences(services) {
             let port = port.and_then(|port| port.of_family(Family::of(cluster.first()?.base())));
             let port = port.as_ref();
-            next.put(ChainId::ClusterIp(key.clone()), port.map(|port| inside(key, port)));
-            next.put(ChainId::External(key.clone()), port.and_then(|port| outside(key, port, cluster)));
+            next.put(ChainId::ClusterIp(key.clone()), port.map(|port| cluster_ip_chain(key, port)));
+            next.put(ChainId::External(key.clone()), port.and_then(|port| external_chain(key, port, cluster)));
             next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| source_range_chain(key, port)));
             next.put(ChainId::ClusterWide(key.clone()), port.and_then(|port| cluster_wide(key, port)));
         }
 
         let hosts = host_chains(hosts);
-        let first = ChainId::Host(Protocol::Tcp, 0);
-        let gone: Vec<_> = self.chains.range(first..).filter(|(id, _)| !hosts.contains_key(id)).collect();
-        for (id, _) in gone {
+        let first_host_chain = ChainId::Host(Protocol::Tcp, 0);
+        let removed: Vec<_> = self.chains.range(first_host_chain..).filter(|(id, _)| !hosts.contains_key(id)).collect();
+        for (id, _) in removed {
             next.put(id.clone(), None);
         }
         for (id, body) in hosts {
@@ -188,71 +188,80 @@ impl Program {
     }
 
     /// The endpoints for a client's new connection: empty if the table drops or rejects it, `None` if no rule applies.
-    /// `local` has the addresses of this node.
+    /// `local_ips` has the addresses of this node.
     pub(crate) fn backends(
         &self,
         protocol: Protocol,
         client: IpAddr,
-        to: SocketAddr,
-        local: &BTreeSet<IpAddr>,
+        destination: SocketAddr,
+        local_ips: &BTreeSet<IpAddr>,
     ) -> Option<&[Endpoint]> {
-        let is_local = to.ip().is_loopback() || local.contains(&to.ip());
-        let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, to.port())));
-        let by_port = by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !to.ip().is_loopback()));
-        let mut elements = [(SERVICE_IPS, address_key(to.ip(), protocol, to.port()))].into_iter().chain(by_port);
+        let is_local = destination.ip().is_loopback() || local_ips.contains(&destination.ip());
+        let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, destination.port())));
+        let by_port =
+            by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !destination.ip().is_loopback()));
+        let mut elements =
+            [(SERVICE_IPS, address_key(destination.ip(), protocol, destination.port()))].into_iter().chain(by_port);
 
         let lines_of = |id: &ChainId| self.chains.get(id).map(|body| body.lines.iter());
         let mut lines = lines_of(elements.find_map(|element| self.claims.get(&element)?.first())?)?;
         loop {
             match lines.next()? {
-                ChainRule::Host(ip, endpoint) if ip.map_or(!to.ip().is_loopback(), |ip| ip == to.ip()) => {
+                ChainRule::Host(ip, endpoint)
+                    if ip.map_or(!destination.ip().is_loopback(), |ip| ip == destination.ip()) =>
+                {
                     return Some(std::slice::from_ref(endpoint));
                 }
-                ChainRule::From(range, other) if range.contains(client) => lines = lines_of(other)?,
-                ChainRule::FromNode(other) if local.contains(&client) => lines = lines_of(other)?,
+                ChainRule::From(range, target) if range.contains(client) => lines = lines_of(target)?,
+                ChainRule::FromNode(target) if local_ips.contains(&client) => lines = lines_of(target)?,
                 ChainRule::Host(..) | ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark => {}
                 last => return Some(last.endpoints()),
             }
         }
     }
 
-    /// Whether a UDP chain differs in `later`, and whether any chain has lost an endpoint there.
-    pub(crate) fn changes(&self, later: &Program) -> (bool, bool) {
+    /// Whether a UDP chain differs in `newer`, and whether any chain has lost an endpoint there.
+    pub(crate) fn changes(&self, newer: &Program) -> (bool, bool) {
         let endpoints =
             |body: &ChainBody| body.lines.iter().flat_map(ChainRule::endpoints).copied().collect::<BTreeSet<_>>();
-        self.chains.diff(&later.chains).fold((false, false), |(udp, lost), difference| {
-            let (id, loses) = match difference {
+
+        let mut has_changed_udp = false;
+        let mut has_lost_endpoints = false;
+        for difference in self.chains.diff(&newer.chains) {
+            let (id, loses_endpoints) = match difference {
                 DiffItem::Add(id, _) => (id, false),
                 DiffItem::Update { old: (id, old), new: (_, new) } => (id, !endpoints(old).is_subset(&endpoints(new))),
                 DiffItem::Remove(id, old) => (id, !endpoints(old).is_empty()),
             };
-            (udp || id.protocol() == Protocol::Udp, lost || loses)
-        })
+            has_changed_udp |= id.protocol() == Protocol::Udp;
+            has_lost_endpoints |= loses_endpoints;
+        }
+        (has_changed_udp, has_lost_endpoints)
     }
 
     /// The cluster IPs, once per port.
     pub(crate) fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
-        let inside = self.chains.iter().filter(|(id, _)| matches!(id, ChainId::ClusterIp(_)));
-        inside.flat_map(|(_, body)| &body.elements).filter_map(|element| address_and_port(element).0)
+        let chains = self.chains.iter().filter(|(id, _)| matches!(id, ChainId::ClusterIp(_)));
+        chains.flat_map(|(_, body)| &body.elements).filter_map(|element| address_and_port(element).0)
     }
 
     /// Replaces a chain with its elements and affinity sets.
     fn put(&mut self, id: ChainId, body: Option<ChainBody>) {
-        let before = self.chains.get(&id).cloned();
-        if before.as_deref() == body.as_ref() {
+        let previous = self.chains.get(&id).cloned();
+        if previous.as_deref() == body.as_ref() {
             return;
         }
 
-        if let Some(before) = before {
-            for element in &before.elements {
+        if let Some(previous) = previous {
+            for element in &previous.elements {
                 let claims = self.claims.entry(element.clone()).or_default();
                 claims.retain(|other| *other != id);
                 if claims.is_empty() {
                     self.claims.remove(element);
                 }
             }
-            for name in before.lines.iter().flat_map(ChainRule::affinity_sets) {
-                uncount(&mut self.affinity_sets, name);
+            for name in previous.lines.iter().flat_map(ChainRule::affinity_sets) {
+                decrement(&mut self.affinity_sets, name);
             }
             self.chains.remove(&id);
         }
@@ -260,8 +269,8 @@ impl Program {
         if let Some(body) = body {
             for element in &body.elements {
                 let claims = self.claims.entry(element.clone()).or_insert_with(|| Vec::with_capacity(1));
-                if let Err(at) = claims.binary_search(&id) {
-                    claims.insert(at, id.clone());
+                if let Err(index) = claims.binary_search(&id) {
+                    claims.insert(index, id.clone());
                 }
             }
             for name in body.lines.iter().flat_map(ChainRule::affinity_sets) {
@@ -272,7 +281,7 @@ impl Program {
     }
 }
 
-fn inside(key: &PortKey, port: &ServicePort) -> ChainBody {
+fn cluster_ip_chain(key: &PortKey, port: &ServicePort) -> ChainBody {
     let elements = port.cluster_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     ChainBody {
         lines: vec![balance(key, &port.inside, port.sticky)],
@@ -282,19 +291,19 @@ fn inside(key: &PortKey, port: &ServicePort) -> ChainBody {
 }
 
 /// `None` if the port is not exposed externally.
-fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<ChainBody> {
-    let open = port.balancer_ips.iter().filter(|_| port.allowed.is_none());
-    let external = port.external_ips.iter().chain(open);
+fn external_chain(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<ChainBody> {
+    let unrestricted = port.balancer_ips.iter().filter(|_| port.allowed.is_none());
+    let external = port.external_ips.iter().chain(unrestricted);
     let external = external.map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let node_port = port.node_port.map(|number| (NODE_PORTS, port_key(key.protocol, number)));
     let elements: Vec<_> = external.chain(node_port).collect();
+    if elements.is_empty() && port.balancer_ips.is_empty() {
+        return None;
+    }
 
     let mut lines = if port.preserve_client_ip { from_cluster(key, port, cluster) } else { vec![ChainRule::Mark] };
-    let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
-    is_wanted.then(|| {
-        lines.push(balance(key, &port.outside, port.sticky));
-        ChainBody { lines, elements, by_address_only: false }
-    })
+    lines.push(balance(key, &port.outside, port.sticky));
+    Some(ChainBody { lines, elements, by_address_only: false })
 }
 
 /// Exempts pods and the node from `externalTrafficPolicy: Local`: a load balancer would take them to any endpoint.
@@ -341,10 +350,10 @@ fn host_chains<'a>(hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>) ->
     chains
 }
 
-fn balance(key: &PortKey, choice: &EndpointSet, sticky: Option<u32>) -> ChainRule {
+fn balance(key: &PortKey, endpoint_set: &EndpointSet, sticky: Option<u32>) -> ChainRule {
     let sticky = sticky.map(|seconds| Affinity { key: key.clone(), seconds });
-    match (choice.endpoints.is_empty(), choice.has_remote_endpoints) {
-        (false, _) => ChainRule::Balance { endpoints: choice.endpoints.clone(), sticky },
+    match (endpoint_set.endpoints.is_empty(), endpoint_set.has_remote_endpoints) {
+        (false, _) => ChainRule::Balance { endpoints: endpoint_set.endpoints.clone(), sticky },
         (true, true) => ChainRule::Drop,
         (true, false) => ChainRule::Reject,
     }

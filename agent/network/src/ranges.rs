@@ -38,10 +38,12 @@ fn check_disjoint(pods: Cidr, services: Cidr) -> Result<()> {
 /// Our own routes and host routes do not conflict. Neither does a wider route (a default route, a VPN): our more
 /// specific ones take precedence.
 fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
-    let foreign =
+    let foreign_routes =
         || routes.iter().filter(|route| route.protocol != PROTOCOL && route.to.prefix() > 0 && route.to.size() > 1);
     for (range, purpose) in [(pods, "pods"), (services, "services")] {
-        if let Some(route) = foreign().find(|route| route.to.overlaps(&range) && route.to.prefix() >= range.prefix()) {
+        if let Some(route) =
+            foreign_routes().find(|route| route.to.overlaps(&range) && route.to.prefix() >= range.prefix())
+        {
             bail!(
                 "the range {range} for {purpose} overlaps {}, which this host has a route to: choose another range",
                 route.to

@@ -28,8 +28,8 @@ use crate::stack::PodAttachment;
 use crate::worker::{self, Rounds, Worker};
 use crate::{encrypted, layout, loopback, policies, sysctl};
 
-const PERIOD: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a pass is a few times its duration, within these bounds. It batches bursts and limits the CPU share.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -51,35 +51,35 @@ impl Network {
 
 fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_repair: &dyn Fn(String)) -> Result<()> {
     let mut damaged = BTreeSet::new();
-    let mut due = Instant::now();
-    let mut save_due = Instant::now();
-    let mut log = Log { since: Instant::now(), count: 0 };
+    let mut next_check = Instant::now();
+    let mut next_save = Instant::now();
+    let mut log = RepairLog { window_start: Instant::now(), count: 0 };
     loop {
-        let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
-        let started = Instant::now();
+        let changes = monitor.wait(next_check.saturating_duration_since(Instant::now()));
+        let started_at = Instant::now();
         let pass = |inner: &mut Inner| {
             let mut repairs = Repairs::default();
             inner.repair_tables(&changes, &mut damaged, &mut repairs);
-            let compares = started >= due || inner.is_affected_by(&changes);
-            if compares && let Err(error) = inner.repair_routing(&mut repairs) {
+            let should_compare = started_at >= next_check || inner.is_affected_by(&changes);
+            if should_compare && let Err(error) = inner.repair_routing(&mut repairs) {
                 repairs.failed.push(format!("{error:#}"));
             }
-            (repairs, compares)
+            (repairs, should_compare)
         };
-        let Some((repairs, compared)) = if_alive(inner, pass) else { return Ok(()) };
+        let Some((repairs, has_compared)) = if_alive(inner, pass) else { return Ok(()) };
 
         if !repairs.failed.is_empty() {
-            due = Instant::now() + RETRY;
+            next_check = Instant::now() + RETRY_DELAY;
             worker::publish(rounds, Err(format!("cannot repair the node's network: {}", summary(&repairs.failed))));
-        } else if compared {
-            due = Instant::now() + PERIOD;
+        } else if has_compared {
+            next_check = Instant::now() + CHECK_INTERVAL;
             worker::publish(rounds, Ok(()));
         }
         log.write(&repairs, on_repair);
 
-        std::thread::sleep((4 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
-        if damaged.is_empty() && Instant::now() >= save_due {
-            save_due = save(inner).unwrap_or(save_due);
+        std::thread::sleep((4 * started_at.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        if damaged.is_empty() && Instant::now() >= next_save {
+            next_save = save(inner).unwrap_or(next_save);
         }
     }
 }
@@ -87,9 +87,10 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, rounds: &Rounds, on_rep
 /// Saves the tables if they have changed, and returns the earliest time for the next copy. The disk is written without
 /// the lock.
 fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let read = |inner: &mut Inner| {
-        std::mem::take(&mut inner.is_unsaved).then(|| {
+        let is_unsaved = std::mem::take(&mut inner.is_unsaved);
+        is_unsaved.then(|| {
             let mut copies = Copies::default();
             let dir = &inner.config.state_dir;
             std::fs::create_dir_all(dir)?;
@@ -98,26 +99,26 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
     };
     let copies = if_alive(inner, read)??;
 
-    let next = started + (SAVE_PAUSE_FACTOR * started.elapsed()).max(PERIOD / 2);
+    let next = started_at + (SAVE_PAUSE_FACTOR * started_at.elapsed()).max(CHECK_INTERVAL / 2);
     if let Err(error) = copies.and_then(Copies::write) {
         tracing::warn!("cannot save a copy of the nftables tables: {error:#}");
     }
     Some(next)
 }
 
-struct Log {
-    since: Instant,
+struct RepairLog {
+    window_start: Instant,
     count: u32,
 }
 
-impl Log {
+impl RepairLog {
     fn write(&mut self, repairs: &Repairs, on_repair: &dyn Fn(String)) {
         if repairs.restored.is_empty() {
             return;
         }
 
-        if self.since.elapsed() > Duration::from_secs(60) {
-            self.since = Instant::now();
+        if self.window_start.elapsed() > Duration::from_secs(60) {
+            self.window_start = Instant::now();
             self.count = 0;
         }
         self.count += 1;
@@ -148,7 +149,8 @@ impl Inner {
         for name in guard.into_iter().chain([policies::TABLE, layout::TABLE, loopback::TABLE]) {
             for stack in &mut self.stacks {
                 let table = Table::new(stack.family, name);
-                if !(damaged.remove(&table) || changes.overrun || changes.tables.contains(&table)) {
+                let was_damaged = damaged.remove(&table);
+                if !(was_damaged || changes.overrun || changes.tables.contains(&table)) {
                     continue;
                 }
                 let outcome = match name {
@@ -184,8 +186,9 @@ impl Inner {
         }
 
         // The node's address may have moved to another device. While it is on none, the last uplink is used.
-        let moved = self.config.node_ips.iter().map(|ip| network::uplink(*ip, &observed.addresses, &links));
-        let uplinks: Vec<_> = moved.zip(&self.uplinks).map(|(now, before)| now.unwrap_or(*before)).collect();
+        let detected = self.config.node_ips.iter().map(|ip| network::uplink(*ip, &observed.addresses, &links));
+        let uplinks: Vec<_> =
+            detected.zip(&self.uplinks).map(|(current, previous)| current.unwrap_or(*previous)).collect();
         let mut is_outdated = uplinks != self.uplinks;
         if is_outdated {
             let outcome = self.routing.set_uplinks(&mut self.rt, &self.config, &uplinks);
@@ -220,10 +223,16 @@ impl Inner {
                 // An exited pod has no namespace.
                 let Some(origin) = &pod.origin else { continue };
                 let is_same = |file: &std::fs::File| file.metadata().is_ok_and(|file| file.ino() == origin.inode);
-                let Some(inside) = netns::open(&origin.netns).ok().filter(is_same) else { continue };
-                let wire =
-                    VethSpec { uid, node: &self.namespace, pod: &inside, ips: &pod.ips, mtu, options: &origin.options };
-                match pods::connect(&mut self.rt, &wire) {
+                let Some(pod_namespace) = netns::open(&origin.netns).ok().filter(is_same) else { continue };
+                let spec = VethSpec {
+                    uid,
+                    node: &self.namespace,
+                    pod: &pod_namespace,
+                    ips: &pod.ips,
+                    mtu,
+                    options: &origin.options,
+                };
+                match pods::connect(&mut self.rt, &spec) {
                     Ok(index) => device = *pod.device.insert(index),
                     Err(error) => {
                         repairs.note(subject, Err(error));

@@ -66,10 +66,10 @@ impl Routing {
 
         // The machine behind a WireGuard route is not known until the first list of nodes.
         let observed = Observed::read(rt)?;
-        let unknown = Cidr::around(config.node_ips[0], 0).base();
+        let unknown_ip = Cidr::around(config.node_ips[0], 0).base();
         for route in observed.routes.values().flatten().filter(|route| route.protocol == PROTOCOL) {
             let path = match (route.via, route.device, route.device == Some(routing.tunnel)) {
-                (None, _, true) => PeerPath::Encrypted { node_ip: unknown },
+                (None, _, true) => PeerPath::Encrypted { node_ip: unknown_ip },
                 (Some(_), _, true) => match inherited_tunnel(&observed, route) {
                     Some(path) => path,
                     None => continue,
@@ -94,10 +94,10 @@ impl Routing {
         self.peers = Some(peers);
 
         if desired.values().any(|path| matches!(path, PeerPath::Tunnel { .. })) {
-            let before = self.tunnel;
+            let previous_tunnel = self.tunnel;
             self.tunnel = peers::tunnel_device(rt, config, self.tunnel_mtu(config))?;
             // A new device has no routes yet.
-            self.paths.retain(|_, path| self.tunnel == before || !matches!(path, PeerPath::Tunnel { .. }));
+            self.paths.retain(|_, path| self.tunnel == previous_tunnel || !matches!(path, PeerPath::Tunnel { .. }));
         }
 
         // Changed routes are replaced in place, so that there is never a gap.
@@ -118,7 +118,7 @@ impl Routing {
                     Ok(()) => {
                         self.paths.insert(to, path);
                     }
-                    failed => outcome = failed.with_context(|| format!("add route to {to}")),
+                    failure => outcome = failure.with_context(|| format!("add route to {to}")),
                 }
             }
         }
@@ -131,8 +131,8 @@ impl Routing {
             let is_direct = config.overlay == Overlay::Auto && matches!(paths.get(to), Some(PeerPath::Direct { .. }));
             let peer = peers.iter().filter(|_| is_direct).find(|peer| peer.pod_cidrs.contains(to));
             let tunnel = peer.and_then(|peer| peers::overlay_path(config.overlay, &self.uplinks, peer));
-            let through = if *detour == Detour::Testing { Cidr::host(to.base()) } else { *to };
-            paths.extend(tunnel.map(|path| (through, path)));
+            let tunnelled_range = if *detour == Detour::Testing { Cidr::host(to.base()) } else { *to };
+            paths.extend(tunnel.map(|path| (tunnelled_range, path)));
             tunnel.is_some()
         });
     }
@@ -160,7 +160,8 @@ impl Routing {
         let has_mac = is_encrypted || link.and_then(|link| link.mac) == Some(peers::tunnel_mac(config.ranges[0].pods));
         let is_needed = is_encrypted || self.paths.values().any(|path| matches!(path, PeerPath::Tunnel { .. }));
         let mtu = self.tunnel_mtu(config);
-        if !is_needed || link.is_some_and(|link| link.up && link.mtu == mtu) && has_addresses && has_mac {
+        let is_intact = link.is_some_and(|link| link.up && link.mtu == mtu) && has_addresses && has_mac;
+        if !is_needed || is_intact {
             return false;
         }
 
@@ -205,13 +206,13 @@ impl Routing {
     }
 
     /// Probes for the paths to the selected nodes.
-    pub fn probes(&self, config: &Config, is_chosen: impl Fn(&str) -> bool) -> Vec<PathProbe> {
+    pub fn probes(&self, config: &Config, is_selected: impl Fn(&str) -> bool) -> Vec<PathProbe> {
         let pod_mtu = self.pod_mtu(config);
-        let trial = |(peer, to): (&Peer, Cidr)| {
+        let build_probe = |(peer, to): (&Peer, Cidr)| {
             let from = peers::own_pods(config, to)?;
             let path = self.paths.get(&to).copied();
             let mtu_max = path.map_or(pod_mtu, |path| self.mtu_max(config, path));
-            let mtu = self.path_mtus.get(&to).map_or(pod_mtu, |found| pod_mtu.min(*found));
+            let mtu = self.path_mtus.get(&to).map_or(pod_mtu, |path_mtu| pod_mtu.min(*path_mtu));
             Some(PathProbe { node: peer.name.clone(), from, to, path, mtu, mtu_max })
         };
 
@@ -221,29 +222,30 @@ impl Routing {
             .unwrap_or_default()
             .iter()
             .filter(|peer| peer.name != config.node && config.overlay != Overlay::None);
-        let chosen = others.filter(|peer| is_chosen(&peer.name));
-        chosen.flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to))).filter_map(trial).collect()
+        let selected = others.filter(|peer| is_selected(&peer.name));
+        selected.flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to))).filter_map(build_probe).collect()
     }
 
     /// Applies a discovered path MTU, unless the path has changed since the probe.
-    pub fn set_mtu(&mut self, rt: &mut Rt, config: &Config, trial: &PathProbe) -> Result<()> {
-        let PathProbe { node, to, mtu, mtu_max, .. } = trial;
-        let path_mtus = (mtu < mtu_max).then_some(mtu);
-        let path = trial.path.filter(|path| self.paths.get(to) == Some(path) && self.path_mtus.get(to) != path_mtus);
+    pub fn set_mtu(&mut self, rt: &mut Rt, config: &Config, path_probe: &PathProbe) -> Result<()> {
+        let PathProbe { node, to, mtu, mtu_max, .. } = path_probe;
+        let reduced_mtu = (mtu < mtu_max).then_some(mtu);
+        let path =
+            path_probe.path.filter(|path| self.paths.get(to) == Some(path) && self.path_mtus.get(to) != reduced_mtu);
         let Some(path) = path else { return Ok(()) };
-        peers::open(rt, config, self.tunnel, *to, path, path_mtus.copied())?;
+        peers::open(rt, config, self.tunnel, *to, path, reduced_mtu.copied())?;
         tracing::info!("path MTU to {node} ({to}) is {mtu} bytes; the device MTU is {mtu_max}");
         self.path_mtus.remove(to);
-        self.path_mtus.extend(path_mtus.map(|mtu| (*to, *mtu)));
+        self.path_mtus.extend(reduced_mtu.map(|mtu| (*to, *mtu)));
         Ok(())
     }
 
     pub fn pod_mtu(&self, config: &Config) -> u32 {
-        let wraps = matches!(config.overlay, Overlay::Vxlan | Overlay::Wireguard)
+        let is_encapsulated = matches!(config.overlay, Overlay::Vxlan | Overlay::Wireguard)
             || self.paths.iter().any(|(to, path)| matches!(path, PeerPath::Tunnel { .. }) && to.size() > 1);
-        let overhead = if wraps { peers::overhead_bytes(config) } else { 0 };
-        let narrowest = self.uplinks.iter().map(|uplink| uplink.mtu).min().unwrap_or_default();
-        config.mtu.unwrap_or(narrowest.saturating_sub(overhead))
+        let overhead = if is_encapsulated { peers::overhead_bytes(config) } else { 0 };
+        let min_uplink_mtu = self.uplinks.iter().map(|uplink| uplink.mtu).min().unwrap_or_default();
+        config.mtu.unwrap_or(min_uplink_mtu.saturating_sub(overhead))
     }
 
     fn tunnel_mtu(&self, config: &Config) -> u32 {

@@ -80,8 +80,8 @@ impl ServicePort {
         for ips in [&mut port.cluster_ips, &mut port.external_ips, &mut port.balancer_ips] {
             ips.retain(|ip| family.has(*ip));
         }
-        for choice in [&mut port.inside, &mut port.outside].into_iter().chain(&mut port.cluster_wide) {
-            choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
+        for endpoint_set in [&mut port.inside, &mut port.outside].into_iter().chain(&mut port.cluster_wide) {
+            endpoint_set.endpoints.retain(|endpoint| family.has(endpoint.ip));
         }
 
         // A list with no range in this family denies the entire family.
@@ -117,14 +117,14 @@ pub struct EndpointSet {
 
 impl EndpointSet {
     /// Limits the endpoints per family, starting from an offset.
-    fn limited(self, most: usize, offset: usize) -> EndpointSet {
-        let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
-        let endpoints = [four, six].into_iter().flat_map(|mut endpoints| {
-            if endpoints.len() > most {
+    fn limited(self, max_endpoints: usize, offset: usize) -> EndpointSet {
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
+        let endpoints = [ipv4, ipv6].into_iter().flat_map(|mut endpoints| {
+            if endpoints.len() > max_endpoints {
                 let first = offset % endpoints.len();
                 endpoints.rotate_left(first);
             }
-            endpoints.into_iter().take(most)
+            endpoints.into_iter().take(max_endpoints)
         });
         EndpointSet { endpoints: endpoints.collect(), has_remote_endpoints: self.has_remote_endpoints }
     }
@@ -162,8 +162,8 @@ impl ProtectedAddresses {
             || ip.is_multicast()
             || ip == IpAddr::from([255; 4])
             || is_link_local;
-        let of_nodes = if by_status { &self.others } else { &self.addresses };
-        !is_special && !self.ranges.iter().any(|range| range.contains(ip)) && !of_nodes.contains(&ip)
+        let node_addresses = if by_status { &self.others } else { &self.addresses };
+        !is_special && !self.ranges.iter().any(|range| range.contains(ip)) && !node_addresses.contains(&ip)
     }
 }
 
@@ -172,14 +172,14 @@ impl ServiceState {
     pub fn set(&mut self, namespace: &str, service: &str, ports: Vec<(PortKey, ServicePort)>) {
         let first =
             PortKey { namespace: namespace.to_owned(), service: service.to_owned(), protocol: Protocol::Tcp, port: 0 };
-        let known = self.ports.range(first..).map(|(key, _)| key);
-        let known: Vec<_> =
-            known.take_while(|key| key.namespace == namespace && key.service == service).cloned().collect();
+        let existing = self.ports.range(first..).map(|(key, _)| key);
+        let existing: Vec<_> =
+            existing.take_while(|key| key.namespace == namespace && key.service == service).cloned().collect();
 
         let retained: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
-        for gone in known.iter().filter(|key| !retained.contains(key)) {
-            self.ports.remove(gone);
-            self.on_loopback.remove(gone);
+        for removed in existing.iter().filter(|key| !retained.contains(key)) {
+            self.ports.remove(removed);
+            self.on_loopback.remove(removed);
         }
 
         for (key, port) in ports {
@@ -188,7 +188,7 @@ impl ServiceState {
     }
 
     pub fn insert(&mut self, key: PortKey, port: ServicePort) {
-        if self.ports.get(&key).is_none_or(|known| **known != port) {
+        if self.ports.get(&key).is_none_or(|existing| **existing != port) {
             if port.loopback_ips.is_empty() {
                 self.on_loopback.remove(&key);
             } else {
@@ -200,7 +200,7 @@ impl ServiceState {
 
     /// The ports on the loopback, each with the address of its first endpoint.
     pub(crate) fn loopback_ports(&self, family: Family) -> Vec<(IpAddr, HostPort)> {
-        let mut found = Vec::new();
+        let mut ports = Vec::new();
         for key in &self.on_loopback {
             let port = &self.ports[key];
             let Some(endpoint) = port.inside.endpoints.iter().find(|endpoint| family.has(endpoint.ip)) else {
@@ -213,18 +213,18 @@ impl ServiceState {
                     container_port: endpoint.port,
                     protocol: key.protocol,
                 };
-                found.push((endpoint.ip, port));
+                ports.push((endpoint.ip, port));
             }
         }
-        found
+        ports
     }
 
-    /// The ports that differ in `later`, with their new values.
+    /// The ports that differ in `newer`, with their new values.
     pub fn differences<'a>(
         &'a self,
-        later: &'a ServiceState,
+        newer: &'a ServiceState,
     ) -> impl Iterator<Item = (&'a PortKey, Option<&'a ServicePort>)> {
-        self.ports.diff(&later.ports).map(|difference| match difference {
+        self.ports.diff(&newer.ports).map(|difference| match difference {
             DiffItem::Add(key, port) | DiffItem::Update { new: (key, port), .. } => (key, Some(&**port)),
             DiffItem::Remove(key, _) => (key, None),
         })
@@ -236,7 +236,7 @@ impl ServiceState {
 pub fn ports(
     service: &Service,
     slices: &[Arc<EndpointSlice>],
-    here: &LocalNode,
+    local_node: &LocalNode,
     protected: &ProtectedAddresses,
 ) -> Vec<(PortKey, ServicePort)> {
     let Some(spec) = service.spec.as_ref().filter(|_| is_proxied(&service.metadata)) else { return Vec::new() };
@@ -245,8 +245,8 @@ pub fn ports(
         return Vec::new();
     }
 
-    let count = spec.ports.as_ref().map_or(0, Vec::len);
-    let external = External::of(service, count, protected);
+    let port_count = spec.ports.as_ref().map_or(0, Vec::len);
+    let external = External::of(service, port_count, protected);
     let preserve_client_ip = spec.external_traffic_policy.as_deref() == Some("Local");
     let is_internal_local = spec.internal_traffic_policy.as_deref() == Some("Local");
 
@@ -254,7 +254,7 @@ pub fn ports(
     let sticky =
         (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
     let endpoints: usize = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
-    let sticky = sticky.map(|seconds| if endpoints * count > AFFINITY_SETS_MAX { 0 } else { seconds });
+    let sticky = sticky.map(|seconds| if endpoints * port_count > AFFINITY_SETS_MAX { 0 } else { seconds });
 
     let preferred = match spec.traffic_distribution.as_deref() {
         Some("PreferSameNode") => Distance::Node,
@@ -263,8 +263,8 @@ pub fn ports(
     };
 
     let proxied: Vec<_> = slices.iter().filter(|slice| is_proxied(&slice.metadata)).cloned().collect();
-    let mut by_port = candidates(&proxied, here, |_| true);
-    let decide = |port: &SpecPort| {
+    let mut by_port = candidates(&proxied, local_node, |_| true);
+    let port_rules = |port: &SpecPort| {
         let protocol = Protocol::from_name(port.protocol.as_deref())?;
         let key = PortKey {
             namespace: service.metadata.namespace.clone().unwrap_or_default(),
@@ -276,24 +276,26 @@ pub fn ports(
         let candidates = by_port.remove(&name).unwrap_or_default();
         // Ports use different endpoint subsets, unless affinity needs the same subset on each.
         let offset = if sticky.is_some() { 0 } else { key.port.into() };
-        let choice = |local| choose(&candidates, local, preferred).limited(endpoints_per_port(count), offset);
-        let decided = ServicePort {
+        let select_endpoints = |is_local_only| {
+            choose(&candidates, is_local_only, preferred).limited(endpoints_per_port(port_count), offset)
+        };
+        let rules = ServicePort {
             cluster_ips: cluster_ips.clone(),
-            external_ips: external.named.clone(),
+            external_ips: external.external_addresses.clone(),
             balancer_ips: external.balancer_ips(port.port, protocol),
             loopback_ips: loopback_ips(service, &key),
             allowed: external.allowed.clone(),
             node_port: port.node_port.and_then(number),
             sticky,
-            inside: choice(is_internal_local),
-            outside: choice(preserve_client_ip),
-            cluster_wide: (is_internal_local && preserve_client_ip).then(|| choice(false)),
+            inside: select_endpoints(is_internal_local),
+            outside: select_endpoints(preserve_client_ip),
+            cluster_wide: (is_internal_local && preserve_client_ip).then(|| select_endpoints(false)),
             preserve_client_ip,
         };
-        Some((key, decided))
+        Some((key, rules))
     };
 
-    spec.ports.iter().flatten().take(PORTS_MAX).filter_map(decide).collect()
+    spec.ports.iter().flatten().take(PORTS_MAX).filter_map(port_rules).collect()
 }
 
 fn loopback_ips(service: &Service, key: &PortKey) -> Vec<IpAddr> {
@@ -324,7 +326,7 @@ type PortSet = Option<BTreeSet<(i32, Protocol)>>;
 /// A Service's external addresses. A list over its limit is treated as empty, which for source ranges denies all
 /// clients.
 struct External {
-    named: Vec<IpAddr>,
+    external_addresses: Vec<IpAddr>,
     balancer: Vec<(IpAddr, PortSet)>,
     allowed: Option<Vec<Cidr>>,
 }
@@ -337,23 +339,23 @@ impl External {
 
         let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
         let is_own = |ip: &IpAddr| protected.assigned.get(ip).is_none_or(|owners| owners.contains(namespace));
-        let mut named = limited(ports, external_ips(service).collect());
-        named.retain(|ip| protected.permits(*ip, false) && is_own(ip));
+        let mut external_addresses = limited(ports, external_ips(service).collect());
+        external_addresses.retain(|ip| protected.permits(*ip, false) && is_own(ip));
 
         // A proxy may terminate TLS or add the PROXY protocol, so clients in the cluster must not bypass it.
         let balancer_ips =
             balancer(service).filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy")).filter_map(|ingress| {
                 let ip = ingress.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
                 let listed = ingress.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
-                    let working = ports.iter().filter(|port| port.error.is_none());
-                    working.filter_map(|port| Some((port.port, Protocol::from_name(Some(&port.protocol))?))).collect()
+                    let usable = ports.iter().filter(|port| port.error.is_none());
+                    usable.filter_map(|port| Some((port.port, Protocol::from_name(Some(&port.protocol))?))).collect()
                 });
                 Some((ip, listed))
             });
 
         let ranges = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
         let allowed = ranges.and_then(parse_source_ranges).map(|ranges| limited(ports, ranges));
-        External { named, balancer: limited(ports, balancer_ips.collect()), allowed }
+        External { external_addresses, balancer: limited(ports, balancer_ips.collect()), allowed }
     }
 
     fn balancer_ips(&self, port: i32, protocol: Protocol) -> Vec<IpAddr> {
@@ -368,24 +370,24 @@ fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Cidr>> {
 }
 
 /// The Service's `healthCheckNodePort` and its number of ready local endpoints.
-pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &LocalNode) -> Option<(u16, usize)> {
+pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], local_node: &LocalNode) -> Option<(u16, usize)> {
     let spec = service.spec.as_ref().filter(|_| is_proxied(&service.metadata))?;
     // Older servers accepted any port here. The range check stops a Service from claiming arbitrary host ports.
     let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let candidates = endpoints.filter_map(|endpoint| candidate(endpoint, 0, here));
+    let candidates = endpoints.filter_map(|endpoint| candidate(endpoint, 0, local_node));
     let ready = candidates
         .filter(|candidate| candidate.ready && candidate.distance == Distance::Node)
-        .map(|candidate| candidate.at.ip);
-    let (four, six): (BTreeSet<_>, BTreeSet<_>) = ready.partition(IpAddr::is_ipv4);
-    Some((port, four.len().max(six.len())))
+        .map(|candidate| candidate.endpoint.ip);
+    let (ipv4, ipv6): (BTreeSet<_>, BTreeSet<_>) = ready.partition(IpAddr::is_ipv4);
+    Some((port, ipv4.len().max(ipv6.len())))
 }
 
 /// The cluster IPs. Empty for a headless Service.
 pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let Some(spec) = &service.spec else { return Vec::new() };
-    let many = spec.cluster_ips.iter().flatten();
-    let set: BTreeSet<IpAddr> = spec.cluster_ip.iter().chain(many).filter_map(|ip| ip.parse().ok()).collect();
+    let listed = spec.cluster_ips.iter().flatten();
+    let set: BTreeSet<IpAddr> = spec.cluster_ip.iter().chain(listed).filter_map(|ip| ip.parse().ok()).collect();
     set.into_iter().collect()
 }
 
@@ -396,8 +398,8 @@ pub fn is_external(service: &Service) -> bool {
 
 /// The Service's `externalIPs`.
 fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let named = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-    named.filter_map(|ip| ip.parse().ok())
+    let listed = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
+    listed.filter_map(|ip| ip.parse().ok())
 }
 
 fn balancer(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
@@ -419,11 +421,12 @@ pub fn announceable(service: &Service, protected: &ProtectedAddresses) -> Vec<Ip
 pub fn endpoints(port: &SpecPort, slices: &[Arc<EndpointSlice>]) -> Vec<Endpoint> {
     let Some(protocol) = Protocol::from_name(port.protocol.as_deref()) else { return Vec::new() };
     let name = port.name.clone().unwrap_or_default();
-    let found = candidates(slices, &LocalNode::default(), |offered| offered == name).remove(&(name, protocol));
-    let endpoints = choose(&found.unwrap_or_default(), false, Distance::Cluster).endpoints;
+    let port_candidates =
+        candidates(slices, &LocalNode::default(), |port_name| port_name == name).remove(&(name, protocol));
+    let endpoints = choose(&port_candidates.unwrap_or_default(), false, Distance::Cluster).endpoints;
     // A pod with two addresses is one endpoint.
-    let (four, six): (Vec<_>, Vec<_>) = endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
-    if four.is_empty() { six } else { four }
+    let (ipv4, ipv6): (Vec<_>, Vec<_>) = endpoints.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
+    if ipv4.is_empty() { ipv6 } else { ipv4 }
 }
 
 /// The smallest topology scope that this node and an endpoint share.
@@ -436,7 +439,7 @@ enum Distance {
 
 #[derive(Clone, Copy)]
 struct Candidate {
-    at: Endpoint,
+    endpoint: Endpoint,
     ready: bool,
     serving: bool,
     terminating: bool,
@@ -447,7 +450,7 @@ struct Candidate {
 /// share, ready and near endpoints first.
 fn candidates(
     slices: &[Arc<EndpointSlice>],
-    here: &LocalNode,
+    local_node: &LocalNode,
     is_wanted: impl Fn(&str) -> bool,
 ) -> BTreeMap<(String, Protocol), Vec<Candidate>> {
     let entries = |slice: &Arc<EndpointSlice>| {
@@ -458,15 +461,16 @@ fn candidates(
     let mut by_port = BTreeMap::<_, Vec<_>>::new();
     for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
         let mut candidates: Vec<_> =
-            slice.endpoints.iter().flatten().filter_map(|endpoint| candidate(endpoint, 0, here)).collect();
+            slice.endpoints.iter().flatten().filter_map(|endpoint| candidate(endpoint, 0, local_node)).collect();
         candidates.sort_by_key(|candidate| (!candidate.ready, !candidate.serving, candidate.distance));
         candidates.truncate((candidates.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
-        for offered in slice.ports.iter().flatten() {
-            let name = offered.name.as_deref().unwrap_or_default();
-            let usable = Protocol::from_name(offered.protocol.as_deref()).zip(offered.port.and_then(number));
+        for slice_port in slice.ports.iter().flatten() {
+            let name = slice_port.name.as_deref().unwrap_or_default();
+            let usable = Protocol::from_name(slice_port.protocol.as_deref()).zip(slice_port.port.and_then(number));
             let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
-            let at_port =
-                candidates.iter().map(|candidate| Candidate { at: Endpoint { port, ..candidate.at }, ..*candidate });
+            let at_port = candidates
+                .iter()
+                .map(|candidate| Candidate { endpoint: Endpoint { port, ..candidate.endpoint }, ..*candidate });
             by_port.entry((name.to_owned(), protocol)).or_default().extend(at_port);
         }
     }
@@ -474,28 +478,31 @@ fn candidates(
     by_port
 }
 
-fn candidate(endpoint: &SliceEndpoint, port: u16, here: &LocalNode) -> Option<Candidate> {
+fn candidate(endpoint: &SliceEndpoint, port: u16, local_node: &LocalNode) -> Option<Candidate> {
     // An endpoint's addresses are interchangeable, and clients use the first (EndpointSlice v1).
     let ip = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
+    let distance = if endpoint.node_name.as_ref() == Some(&local_node.node) {
+        Distance::Node
+    } else if local_node.zone.is_some() && endpoint.zone == local_node.zone {
+        Distance::Zone
+    } else {
+        Distance::Cluster
+    };
 
     Some(Candidate {
-        at: Endpoint { ip, port },
+        endpoint: Endpoint { ip, port },
         ready,
         serving: conditions.serving.unwrap_or(ready),
         terminating: conditions.terminating.unwrap_or(false),
-        distance: match () {
-            () if endpoint.node_name.as_ref() == Some(&here.node) => Distance::Node,
-            () if here.zone.is_some() && endpoint.zone == here.zone => Distance::Zone,
-            () => Distance::Cluster,
-        },
+        distance,
     })
 }
 
-/// `local`: only this node's. `preferred`: ready ones within this distance come before those further away
+/// Selects the endpoints to balance over. Ready ones within the distance `preferred` come before those further away
 /// (`trafficDistribution`).
-fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> EndpointSet {
+fn choose(candidates: &[Candidate], is_local_only: bool, preferred: Distance) -> EndpointSet {
     let usable = || candidates.iter().filter(|candidate| candidate.ready || candidate.serving && candidate.terminating);
     let rank = |candidate: &Candidate| {
         if candidate.ready { (0, candidate.distance.max(preferred)) } else { (1, Distance::Cluster) }
@@ -504,10 +511,13 @@ fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Endpoin
     let mut endpoints = BTreeSet::new();
     for family in [Family::Ipv4, Family::Ipv6] {
         let allowed = || {
-            usable().filter(|candidate| family.has(candidate.at.ip) && (!local || candidate.distance == Distance::Node))
+            usable().filter(|candidate| {
+                family.has(candidate.endpoint.ip) && (!is_local_only || candidate.distance == Distance::Node)
+            })
         };
         let best = allowed().map(rank).min();
-        endpoints.extend(allowed().filter(|candidate| Some(rank(candidate)) == best).map(|candidate| candidate.at));
+        endpoints
+            .extend(allowed().filter(|candidate| Some(rank(candidate)) == best).map(|candidate| candidate.endpoint));
     }
 
     EndpointSet {

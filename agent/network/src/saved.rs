@@ -34,9 +34,9 @@ impl Copies {
     /// The files are not synced: they matter only while the pods run.
     pub fn write(self) -> Result<()> {
         self.0.into_iter().try_for_each(|(file, contents)| {
-            let new = file.with_extension("new");
+            let temp_path = file.with_extension("new");
             let written = match contents {
-                Some(bytes) => std::fs::write(&new, bytes).and_then(|()| std::fs::rename(&new, &file)),
+                Some(bytes) => std::fs::write(&temp_path, bytes).and_then(|()| std::fs::rename(&temp_path, &file)),
                 None => std::fs::remove_file(&file),
             };
             let written =

@@ -69,7 +69,7 @@ pub struct FamilyStack {
     node_ip: IpAddr,
     /// The cluster DNS address, if it is in this family. It is served locally, without NAT.
     dns_ip: Option<IpAddr>,
-    engine: Dataplane,
+    dataplane: Dataplane,
     /// The program in the kernel. `None` if unknown, because an earlier process wrote it or a change failed.
     programmed: Option<Program>,
     /// A snapshot of the table that an earlier process left, until this one replaces it.
@@ -91,7 +91,7 @@ impl FamilyStack {
         let family = Family::of(ranges.pods.base());
         let node_ip = config.node_ips.iter().copied().find(|ip| family.has(*ip)).unwrap_or(inner_address(ranges.pods));
         let dns_ip = config.dns_ip.filter(|ip| family.has(*ip));
-        let engine = match Nft::open_if_supported()? {
+        let dataplane = match Nft::open_if_supported()? {
             Some(nft) => Dataplane::Kernel { nft, conntrack: Socket::netfilter()?, rt: Rt::open()? },
             None => Dataplane::Relay(Box::new(Relay::start(node_ip, dns_ip)?)),
         };
@@ -105,7 +105,7 @@ impl FamilyStack {
             policies: PolicyEnforcer::open(family)?,
             node_ip,
             dns_ip,
-            engine,
+            dataplane,
             programmed: None,
             inherited: None,
             loopback_ports: None,
@@ -113,13 +113,13 @@ impl FamilyStack {
     }
 
     pub fn uses_relay(&self) -> bool {
-        matches!(self.engine, Dataplane::Relay(_))
+        matches!(self.dataplane, Dataplane::Relay(_))
     }
 
     /// Loads the tables that an earlier process saved in `dir`, if they are missing from the kernel. Call it before
     /// [`FamilyStack::setup`].
     pub fn load(&mut self, dir: &Path) -> Result<()> {
-        let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        let Dataplane::Kernel { nft, .. } = &mut self.dataplane else { return Ok(()) };
         if !nft.has_table(self.family, TABLE)? {
             if let Err(error) = saved::restore(nft, dir, self.family) {
                 tracing::warn!("rules are missing until a server is reached: {error:#}");
@@ -131,7 +131,7 @@ impl FamilyStack {
 
     /// Adds the tables to `copies`, once this process has programmed them.
     pub fn copy(&mut self, dir: &Path, copies: &mut Copies) -> Result<()> {
-        match &mut self.engine {
+        match &mut self.dataplane {
             Dataplane::Kernel { nft, .. } if self.programmed.is_some() => copies.read(nft, dir, self.family),
             _ => Ok(()),
         }
@@ -145,7 +145,7 @@ impl FamilyStack {
         }
         self.routes(loopback, uplink).try_for_each(|route| rt.add_route(&route))?;
 
-        let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        let Dataplane::Kernel { nft, .. } = &mut self.dataplane else { return Ok(()) };
         self.inherited = nft.snapshot(&Table::new(self.family, TABLE))?;
         if self.inherited.is_none() {
             return self.rebuild(desired);
@@ -156,13 +156,13 @@ impl FamilyStack {
 
     /// Adds the running pods to an inherited table.
     fn admit_open_pods(&mut self, desired: &DesiredNetwork) -> Result<()> {
-        let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
+        let elements = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
         let mut batch = Batch::new(self.family, TABLE);
-        for (set, key) in open {
+        for (set, key) in elements {
             batch.add_elements(set, &[(key, Data::None)]);
         }
 
-        let Dataplane::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        let Dataplane::Kernel { nft, .. } = &mut self.dataplane else { return Ok(()) };
         match nft.commit("admit the running pods", batch) {
             Ok(()) => Ok(()),
             // The table of version 0.1 lacks a set, and admits its pods without it. A rebuilt table would have no
@@ -179,12 +179,12 @@ impl FamilyStack {
     fn routes(&self, loopback: u32, uplink: u32) -> impl Iterator<Item = Route> {
         // Unassigned pod addresses are rejected at once rather than sent to the default gateway. That would hide the
         // route to a plugin's bridge.
-        let absent = (!self.plugins).then(|| unreachable(self.ranges.pods));
+        let unassigned = (!self.plugins).then(|| unreachable(self.ranges.pods));
         // Locally generated packets need a route before NAT sees them, although none follows it. For IPv6, a route to
         // the loopback means unreachable.
         let device = if self.family == Family::Ipv4 { loopback } else { uplink };
         let services = Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) };
-        absent.into_iter().chain([if self.uses_relay() { unreachable(self.ranges.services) } else { services }])
+        unassigned.into_iter().chain([if self.uses_relay() { unreachable(self.ranges.services) } else { services }])
     }
 
     /// Restores the addresses and routes that [`FamilyStack::setup`] added.
@@ -201,7 +201,7 @@ impl FamilyStack {
 
     /// Replaces the table `skiff`, which another program has changed.
     pub fn restore(&mut self, desired: &DesiredNetwork) -> Result<()> {
-        if let (Some(snapshot), Dataplane::Kernel { nft, .. }) = (&self.inherited, &mut self.engine) {
+        if let (Some(snapshot), Dataplane::Kernel { nft, .. }) = (&self.inherited, &mut self.dataplane) {
             nft.commit("restore the nftables table skiff", snapshot.clone())?;
             return self.admit_open_pods(desired);
         }
@@ -234,7 +234,7 @@ impl FamilyStack {
             host_ports.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
         ports.extend(desired.services.loopback_ports(family));
 
-        if let Dataplane::Kernel { nft, .. } = &mut self.engine
+        if let Dataplane::Kernel { nft, .. } = &mut self.dataplane
             && self.loopback_ports.as_ref() != Some(&ports)
         {
             loopback::write(nft, inner_address(self.ranges.pods), &ports)?;
@@ -260,7 +260,7 @@ impl FamilyStack {
         self.addresses(loopback).try_for_each(|address| rt.delete_address(address))?;
         self.programmed = None;
         self.pool = AddressPool::new(self.ranges.pods);
-        match &mut self.engine {
+        match &mut self.dataplane {
             Dataplane::Kernel { nft, .. } => nft.drop_table(self.family, TABLE)?,
             Dataplane::Relay(relay) => relay.teardown()?,
         }
@@ -313,12 +313,14 @@ impl FamilyStack {
         let previous = self.programmed.clone().filter(|_| !self.uses_relay());
         let (has_changed_udp, has_lost_endpoints) = match &previous {
             None => self.rebuild(desired).map(|()| (true, true))?,
-            Some(now) => {
-                let next = self.program(now, desired);
+            Some(current) => {
+                let next = self.program(current, desired);
                 let mut batch = Batch::new(self.family, TABLE);
-                change(&mut batch, now, &next);
+                change(&mut batch, current, &next);
                 self.commit_or_rebuild("change the service rules", batch, desired)?;
-                now.changes(self.programmed.insert(next))
+                let changes = current.changes(&next);
+                self.programmed = Some(next);
+                changes
             }
         };
 
@@ -338,32 +340,32 @@ impl FamilyStack {
         Ok(!self.stale_flows(FlowFilter::Unreplied, None)?.is_empty())
     }
 
-    fn delete_stale_flows(&mut self, among: FlowFilter, previous: Option<&Program>) -> Result<()> {
-        let stale = self.stale_flows(among, previous)?;
-        let Dataplane::Kernel { conntrack, .. } = &mut self.engine else { return Ok(()) };
+    fn delete_stale_flows(&mut self, filter: FlowFilter, previous: Option<&Program>) -> Result<()> {
+        let stale = self.stale_flows(filter, previous)?;
+        let Dataplane::Kernel { conntrack, .. } = &mut self.dataplane else { return Ok(()) };
         Ok(conntrack::delete(conntrack, self.family, &stale)?)
     }
 
-    fn stale_flows(&mut self, among: FlowFilter, previous: Option<&Program>) -> Result<Vec<conntrack::Flow>> {
-        let (Some(program), Dataplane::Kernel { conntrack, rt, .. }) = (&self.programmed, &mut self.engine) else {
+    fn stale_flows(&mut self, filter: FlowFilter, previous: Option<&Program>) -> Result<Vec<conntrack::Flow>> {
+        let (Some(program), Dataplane::Kernel { conntrack, rt, .. }) = (&self.programmed, &mut self.dataplane) else {
             return Ok(Vec::new());
         };
         let local = rt.addresses()?.iter().map(|address| address.ip).collect();
         // The portmap plugin translates into the pod ranges too.
         let pods = if self.plugins { &[] } else { &self.cluster[..] };
         let stale = StaleFlows { program, previous, local, pods, services: self.ranges.services, dns_ip: self.dns_ip };
-        Ok(conntrack::find(conntrack, self.family, among, |flow| stale.contains(flow))?)
+        Ok(conntrack::find(conntrack, self.family, filter, |flow| stale.contains(flow))?)
     }
 
     /// The next program, derived from the current one.
-    fn program(&self, now: &Program, desired: &DesiredNetwork) -> Program {
+    fn program(&self, current: &Program, desired: &DesiredNetwork) -> Program {
         let hosts = self.pods(desired).map(|(_, ip, pod)| (ip, pod.host_ports.as_slice()));
-        now.next(&desired.services, hosts, &self.cluster)
+        current.next(&desired.services, hosts, &self.cluster)
     }
 
     /// Commits an incremental change. A rejection means that another program changed the table, so it is rebuilt.
     fn commit_or_rebuild(&mut self, operation: &str, batch: Batch, desired: &DesiredNetwork) -> Result<()> {
-        if let Dataplane::Kernel { nft, .. } = &mut self.engine
+        if let Dataplane::Kernel { nft, .. } = &mut self.dataplane
             && let Err(error) = nft.commit(operation, batch)
         {
             self.rebuild_after(&error, desired)?;
@@ -380,10 +382,10 @@ impl FamilyStack {
     fn rebuild(&mut self, desired: &DesiredNetwork) -> Result<()> {
         self.programmed = None;
         let program = self.program(&Program::default(), desired);
-        let open = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
-        let own_addresses = open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
+        let pod_elements = self.pods(desired).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
+        let elements = pod_elements.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
 
-        match &mut self.engine {
+        match &mut self.dataplane {
             Dataplane::Relay(relay) => relay.apply(&program)?,
             Dataplane::Kernel { nft, .. } => {
                 let mut batch = Batch::new(self.family, TABLE);
@@ -394,20 +396,20 @@ impl FamilyStack {
                 if !self.plugins {
                     layout::reset_deleted_pods(&mut batch, self.ranges.pods);
                 }
-                for (set, key) in own_addresses {
+                for (set, key) in elements {
                     batch.add_elements(set, &[(key, Data::None)]);
                 }
                 change(&mut batch, &Program::default(), &program);
 
                 let table = Table::new(self.family, TABLE);
-                let mut clients = Batch::new(self.family, TABLE);
+                let mut affinity_batch = Batch::new(self.family, TABLE);
                 for set in program.affinity_sets.keys() {
                     // The old table may lack the set.
-                    let _ = nft.copy_elements(&table, set, &mut clients);
+                    let _ = nft.copy_elements(&table, set, &mut affinity_batch);
                 }
 
                 nft.commit("create the nftables table skiff", batch)?;
-                if let Err(error) = nft.commit("restore session affinity", clients) {
+                if let Err(error) = nft.commit("restore session affinity", affinity_batch) {
                     tracing::warn!("session affinity may be lost: {error}");
                 }
             }
@@ -419,8 +421,8 @@ impl FamilyStack {
     }
 }
 
-fn unreachable(to: Cidr) -> Route {
-    Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(to, 0, PROTOCOL) }
+fn unreachable(range: Cidr) -> Route {
+    Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(range, 0, PROTOCOL) }
 }
 
 /// The set elements for a pod.

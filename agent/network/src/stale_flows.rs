@@ -34,12 +34,13 @@ impl StaleFlows<'_> {
 
         let ip = original.destination;
         let backend = Endpoint { ip: reply.source, port: reply.source_port };
-        let to = (ip, original.destination_port).into();
-        match self.program.backends(protocol, original.source, to, &self.local) {
+        let destination = (ip, original.destination_port).into();
+        match self.program.backends(protocol, original.source, destination, &self.local) {
             Some(endpoints) => !endpoints.contains(&backend),
             None if self.services.contains(ip) => true,
             None => {
-                let was_ours = |old: &Program| old.backends(protocol, original.source, to, &self.local).is_some();
+                let was_ours =
+                    |old: &Program| old.backends(protocol, original.source, destination, &self.local).is_some();
                 self.previous.is_some_and(was_ours)
                     || ip != backend.ip && self.pods.iter().any(|range| range.contains(backend.ip))
             }

@@ -12,7 +12,9 @@ use crate::{peers, pods};
 pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> {
     let mut changed = Vec::new();
     let mut set_parameter = |name: &str, value: &str| {
-        changed.extend((!is(name, value)).then(|| format!("sysctl {}", name.replace('/', "."))));
+        if !has_value(name, value) {
+            changed.push(format!("sysctl {}", name.replace('/', ".")));
+        }
         netns::set_parameter(name, value)
     };
 
@@ -22,14 +24,14 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
             links.iter().filter(|link| pods::parse_label(link).is_some() || link.name.starts_with(peers::DEVICES))
         {
             let name = format!("net/ipv4/conf/{}/forwarding", link.name);
-            if is(&name, "0") {
+            if has_value(&name, "0") {
                 set_parameter(&name, "1")?;
             }
         }
 
         // Replies may arrive on a different device (VXLAN, several uplinks), so strict reverse path filtering is
         // relaxed to loose.
-        if is("net/ipv4/conf/all/rp_filter", "1") {
+        if has_value("net/ipv4/conf/all/rp_filter", "1") {
             set_parameter("net/ipv4/conf/all/rp_filter", "2")?;
         }
         return Ok(changed);
@@ -39,7 +41,7 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
     // default route.
     for link in links.iter().filter(|link| pods::parse_label(link).is_none()) {
         let sysctl_path = |parameter: &str| format!("net/ipv6/conf/{}/{parameter}", link.name);
-        if is(&sysctl_path("accept_ra"), "1") && is(&sysctl_path("forwarding"), "0") {
+        if has_value(&sysctl_path("accept_ra"), "1") && has_value(&sysctl_path("forwarding"), "0") {
             set_parameter(&sysctl_path("accept_ra"), "2")?;
         }
     }
@@ -48,13 +50,13 @@ pub fn enable_forwarding(family: Family, links: &[Link]) -> Result<Vec<String>> 
         .context("the cluster uses IPv6, which this machine's kernel must support")?;
     for link in links.iter().filter(|link| pods::parse_label(link).is_some()) {
         let name = format!("net/ipv6/conf/{}/accept_ra", link.name);
-        if is(&name, "1") || is(&name, "2") {
+        if has_value(&name, "1") || has_value(&name, "2") {
             set_parameter(&name, "0")?;
         }
     }
     Ok(changed)
 }
 
-fn is(name: &str, value: &str) -> bool {
-    std::fs::read_to_string(format!("/proc/sys/{name}")).is_ok_and(|now| now.trim() == value)
+fn has_value(name: &str, value: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/sys/{name}")).is_ok_and(|current| current.trim() == value)
 }

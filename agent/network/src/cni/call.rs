@@ -27,31 +27,32 @@ impl Drop for ChildGuard {
 }
 
 /// Returns the plugin's output, or null if it is not JSON.
-pub async fn call(program: &Path, variables: &[(&str, &str)], input: &Value, within: Duration) -> Result<Value> {
+pub async fn call(program: &Path, variables: &[(&str, &str)], input: &Value, timeout: Duration) -> Result<Value> {
     let mut command = Command::new(program);
     command.envs(variables.iter().copied()).process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = ChildGuard(command.spawn().context("start it (see --cni-dir)")?);
-    let child = &mut running.0;
+    let mut guard = ChildGuard(command.spawn().context("start it (see --cni-dir)")?);
+    let child = &mut guard.0;
 
     let stdin = child.stdin.take();
     let write_input = async move { stdin?.write_all(input.to_string().as_bytes()).await.ok() };
     let run = async {
-        let (_, out, err) = tokio::join!(write_input, read(child.stdout.take()), read(child.stderr.take()));
-        (child.wait().await, out, err)
+        let (_, stdout, stderr) = tokio::join!(write_input, read(child.stdout.take()), read(child.stderr.take()));
+        (child.wait().await, stdout, stderr)
     };
 
-    let ended = tokio::time::timeout(within, run).await.ok();
-    let (status, out, err) = ended.with_context(|| format!("it did not exit within {within:?} and was killed"))?;
+    let outcome = tokio::time::timeout(timeout, run).await.ok();
+    let (status, stdout, stderr) =
+        outcome.with_context(|| format!("it did not exit within {timeout:?} and was killed"))?;
     let status = status?;
-    let output = skiff_json::from_str::<Value>(&out).unwrap_or_default();
+    let output = skiff_json::from_str::<Value>(&stdout).unwrap_or_default();
     if status.success() {
         return Ok(output);
     }
 
     let error_text = match output["msg"].as_str() {
         Some(message) => format!("{message} {}", output["details"].as_str().unwrap_or_default()),
-        None => format!("{status}: {err} {out}"),
+        None => format!("{status}: {stderr} {stdout}"),
     };
     bail!("{}", error_text.trim().chars().take(ERROR_CHARS_MAX).collect::<String>())
 }

@@ -40,7 +40,10 @@ impl ConfList {
     pub fn first_in(dir: &Path) -> Result<ConfList> {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         let file = files
-            .filter(|file| file.extension().is_some_and(|end| end == "conflist" || end == "conf" || end == "json"))
+            .filter(|file| {
+                file.extension()
+                    .is_some_and(|extension| extension == "conflist" || extension == "conf" || extension == "json")
+            })
             .min();
         let file = file.with_context(|| {
             format!(
@@ -74,17 +77,17 @@ impl ConfList {
         self.plugins.iter().any(|plugin| plugin.has_capability(capability))
     }
 
-    /// Builds a plugin's stdin. `offered` holds the runtime configuration by capability.
-    pub fn input(&self, plugin: &Plugin, offered: &Map, previous: Option<&Value>) -> Value {
+    /// Builds a plugin's stdin. `runtime_config` holds the runtime configuration by capability.
+    pub fn input(&self, plugin: &Plugin, runtime_config: &Map, previous: Option<&Value>) -> Value {
         let mut input = Value::Object(plugin.rest.clone());
         for (field, text) in [("cniVersion", &self.cni_version), ("name", &self.name), ("type", &plugin.program)] {
             input[field] = text.as_str().into();
         }
 
-        let taken: Map =
-            offered.clone().into_iter().filter(|(capability, _)| plugin.has_capability(capability)).collect();
-        if !taken.is_empty() {
-            input["runtimeConfig"] = taken.into();
+        let supported: Map =
+            runtime_config.clone().into_iter().filter(|(capability, _)| plugin.has_capability(capability)).collect();
+        if !supported.is_empty() {
+            input["runtimeConfig"] = supported.into();
         }
         if let Some(previous) = previous {
             input["prevResult"] = previous.clone();
@@ -96,24 +99,25 @@ impl ConfList {
 
 /// The runtime configuration by capability. `ranges` are this node's pod CIDRs.
 pub fn offered(options: &PodNetworkOptions, ranges: &[Cidr]) -> Map {
-    let port = |port: &HostPort| {
+    let port_mapping = |port: &HostPort| {
         let host_ip = port.host_ip.map(|ip| ip.to_string()).unwrap_or_default();
         json!({"hostPort": port.host_port, "containerPort": port.container_port, "protocol": port.protocol.as_str(), "hostIP": host_ip})
     };
 
-    let mut merged = Map::new();
-    merged.insert("ipRanges".into(), ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect());
-    merged.insert("portMappings".into(), options.host_ports.iter().map(port).collect());
+    let mut runtime_config = Map::new();
+    runtime_config
+        .insert("ipRanges".into(), ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect());
+    runtime_config.insert("portMappings".into(), options.host_ports.iter().map(port_mapping).collect());
 
     for (direction, bits) in [("ingress", options.ingress_bandwidth), ("egress", options.egress_bandwidth)] {
         let Some(bits) = bits else { continue };
-        let bandwidth = merged.entry("bandwidth").or_insert(Value::Null);
+        let bandwidth = runtime_config.entry("bandwidth").or_insert(Value::Null);
         bandwidth[format!("{direction}Rate")] = bits.into();
         // As on built-in links, the burst is 10 ms of traffic and at least one maximum-size packet.
         bandwidth[format!("{direction}Burst")] = (bits / 100).clamp(8 << 16, 1 << 31).into();
     }
 
-    merged
+    runtime_config
 }
 
 /// The pod's addresses in a result: the first of each family, in the order of the node's ranges.

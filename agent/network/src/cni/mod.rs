@@ -75,11 +75,11 @@ impl CniPlugins {
     /// cleans up.
     pub async fn attach(
         &self,
-        [space, name, uid]: [&str; 3],
+        [pod_namespace, name, uid]: [&str; 3],
         netns: &Path,
         options: PodNetworkOptions,
     ) -> Result<Vec<IpAddr>> {
-        let mut held = self.lock_pod(uid).await;
+        let mut slot = self.lock_pod(uid).await;
         let namespace = netns::open(netns)?;
         let ips = |record: &AttachmentRecord| {
             conflist::addresses(record.result.as_ref().unwrap_or(&Value::Null), &self.ranges)
@@ -87,19 +87,19 @@ impl CniPlugins {
 
         let record = match self.load(uid) {
             Some(record) if !ips(&record).is_empty() && pods::is_connected(&namespace, &ips(&record))? => {
-                *held = Some(namespace);
+                *slot = Some(namespace);
                 record
             }
             _ => {
-                self.delete(uid, held.as_ref()).await?;
+                self.delete(uid, slot.as_ref()).await?;
                 let arguments = format!(
-                    "IgnoreUnknown=1;K8S_POD_NAMESPACE={space};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
+                    "IgnoreUnknown=1;K8S_POD_NAMESPACE={pod_namespace};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
                 );
                 let list = ConfList::first_in(&self.dirs.configurations)?;
                 let offered = conflist::offered(&options, &self.ranges);
                 self.add(
                     AttachmentRecord { uid: uid.into(), arguments, list, offered, result: None },
-                    held.insert(namespace),
+                    slot.insert(namespace),
                 )
                 .await?
             }
@@ -117,10 +117,10 @@ impl CniPlugins {
 
     /// Like [`Network::detach`].
     pub async fn detach(&self, uid: &str) -> Result<()> {
-        let mut held = self.lock_pod(uid).await;
-        self.delete(uid, held.as_ref()).await?;
-        *held = None;
-        drop(held);
+        let mut guard = self.lock_pod(uid).await;
+        self.delete(uid, guard.as_ref()).await?;
+        *guard = None;
+        drop(guard);
         self.namespaces.lock().await.retain(|pod_uid, slot| pod_uid != uid || Arc::strong_count(slot) > 1);
         Ok(())
     }
@@ -170,15 +170,15 @@ impl CniPlugins {
 
     async fn call(
         &self,
-        verb: &str,
+        command: &str,
         plugin: &Plugin,
         record: &AttachmentRecord,
         namespace: Option<&File>,
     ) -> Result<Value> {
-        let namespace = namespace.map(|held| format!("/proc/{}/fd/{}", std::process::id(), held.as_raw_fd()));
+        let namespace = namespace.map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
         let programs = self.dirs.programs.to_string_lossy();
         let variables = [
-            ("CNI_COMMAND", verb),
+            ("CNI_COMMAND", command),
             ("CNI_CONTAINERID", record.uid.as_str()),
             ("CNI_NETNS", namespace.as_deref().unwrap_or_default()),
             ("CNI_IFNAME", pods::INSIDE),
@@ -188,7 +188,7 @@ impl CniPlugins {
 
         let input = record.list.input(plugin, &record.offered, record.result.as_ref());
         let output = call::call(&self.dirs.programs.join(&plugin.program), &variables, &input, CALL_TIMEOUT).await;
-        output.with_context(|| format!("{verb} of the CNI plugin {}", plugin.program))
+        output.with_context(|| format!("{command} of the CNI plugin {}", plugin.program))
     }
 
     fn file(&self, uid: &str) -> PathBuf {
@@ -204,9 +204,9 @@ impl CniPlugins {
         let file = self.file(&record.uid);
         let bytes = skiff_json::to_vec(record)?;
         let write = move || {
-            let mut fresh = File::create(file.with_extension("new"))?;
-            fresh.write_all(&bytes)?;
-            fresh.sync_all()?;
+            let mut temp_file = File::create(file.with_extension("new"))?;
+            temp_file.write_all(&bytes)?;
+            temp_file.sync_all()?;
             std::fs::rename(file.with_extension("new"), &file)
         };
         tokio::task::spawn_blocking(write).await?.with_context(|| format!("write to {}", self.dirs.records.display()))

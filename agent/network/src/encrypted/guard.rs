@@ -12,7 +12,7 @@ pub const TABLE: &str = "skiff-encrypted";
 
 /// Rebuilds the table in the calling thread's namespace, in one transaction per family.
 pub fn guard(config: &Config) -> Result<()> {
-    let named = |device, name: &str| Expr::name_starts_with(device, name);
+    let on_device = |device, name: &str| Expr::name_starts_with(device, name);
     let verdict = |verdict| vec![Expr::Verdict(verdict)];
     let mut nft = Nft::open()?;
     for ranges in &config.ranges {
@@ -29,22 +29,23 @@ pub fn guard(config: &Config) -> Result<()> {
             batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
         }
 
-        let foreign = |field| Expr::within(field, ranges.pods, false);
+        let outside_own_range = |field| Expr::within(field, ranges.pods, false);
         // Peers accept only this node's pod addresses as sources, so masquerade others and never forward peers'
         // traffic.
         batch.add_rule(
             "source",
-            &[named(Load::OutputName, DEVICE), foreign(Load::Source), vec![Expr::Masquerade]].concat(),
+            &[on_device(Load::OutputName, DEVICE), outside_own_range(Load::Source), vec![Expr::Masquerade]].concat(),
         );
         batch.add_rule(
             "in",
-            &[named(Load::InputName, DEVICE), foreign(Load::Destination), verdict(Verdict::Drop)].concat(),
+            &[on_device(Load::InputName, DEVICE), outside_own_range(Load::Destination), verdict(Verdict::Drop)]
+                .concat(),
         );
 
         for (chain, device) in [("in", Load::InputName), ("out", Load::OutputName)] {
             // The overlay device has the same name prefix as pod veths.
-            for inside in [pods::DEVICES, "lo\0"] {
-                batch.add_rule(chain, &[named(device, inside), verdict(Verdict::Return)].concat());
+            for internal_device in [pods::DEVICES, "lo\0"] {
+                batch.add_rule(chain, &[on_device(device, internal_device), verdict(Verdict::Return)].concat());
             }
             for range in config.cluster(*ranges) {
                 for field in [Load::Source, Load::Destination] {

@@ -37,8 +37,8 @@ impl NodeKeyPair {
         let pair = seed
             .and_then(|seed| NodeKeyPair::from_seed(seed.expose()))
             .context("cannot get random bytes from the kernel")?;
-        let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(file);
-        let written = created.and_then(|mut created| created.write_all(&pair.seed).and_then(|()| created.sync_all()));
+        let opened = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(file);
+        let written = opened.and_then(|mut key_file| key_file.write_all(&pair.seed).and_then(|()| key_file.sync_all()));
         written.with_context(|| format!("write {}", file.display()))?;
         Ok(pair)
     }
@@ -46,13 +46,13 @@ impl NodeKeyPair {
     /// The private key in WireGuard's format.
     pub fn private(&self) -> Key {
         let hash = Sha512::digest(self.seed);
-        std::array::from_fn(|at| hash[at])
+        std::array::from_fn(|index| hash[index])
     }
 
     /// The signed public key that the node publishes.
     pub fn claim(&self, node: &str) -> String {
-        BASE64_STANDARD
-            .encode([self.signer.public_key().as_ref(), self.signer.sign(&message_to_sign(node)).as_ref()].concat())
+        let signature = self.signer.sign(&message_to_sign(node));
+        BASE64_STANDARD.encode([self.signer.public_key().as_ref(), signature.as_ref()].concat())
     }
 }
 

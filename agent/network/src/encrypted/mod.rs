@@ -63,7 +63,7 @@ impl WireguardOverlay {
             WireguardOverlay::Userspace(thread) => return thread.send_command(Command::Peers(desired)),
         };
 
-        let gone: Vec<_> = applied.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
+        let removed_keys: Vec<_> = applied.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
         // Add new peers first, so that a range always has a peer during key rotation.
         for (key, remote) in desired {
             if applied.get(&key).and_then(Option::as_ref) != Some(&remote) {
@@ -72,7 +72,7 @@ impl WireguardOverlay {
             }
         }
 
-        for key in gone {
+        for key in removed_keys {
             kernel.set_peer(&key, None)?;
             applied.remove(&key);
         }
@@ -93,12 +93,12 @@ pub(crate) fn remove(rt: &mut Rt) -> Result<()> {
 /// loop.
 fn remotes(config: &Config, peers: &[Peer], paths: &BTreeMap<Cidr, PeerPath>) -> BTreeMap<Key, Remote> {
     let cluster_ranges = config.ranges.iter().flat_map(|ranges| [ranges.cluster, ranges.services]);
-    let inside: Vec<_> = cluster_ranges.chain(config.extra_cidrs.iter().copied()).collect();
+    let internal_ranges: Vec<_> = cluster_ranges.chain(config.extra_cidrs.iter().copied()).collect();
     let remote = |peer: &Peer| {
-        let allowed: Vec<_> = peer.pod_cidrs.iter().copied().filter(|to| paths.contains_key(to)).collect();
-        let at = paths.get(allowed.first()?)?.node_ip();
-        let key = peer.key.filter(|_| !inside.iter().any(|range| range.contains(at)))?;
-        Some((key, Remote { endpoint: (at, UDP_PORT).into(), allowed }))
+        let allowed: Vec<_> = peer.pod_cidrs.iter().copied().filter(|cidr| paths.contains_key(cidr)).collect();
+        let node_ip = paths.get(allowed.first()?)?.node_ip();
+        let key = peer.key.filter(|_| !internal_ranges.iter().any(|range| range.contains(node_ip)))?;
+        Some((key, Remote { endpoint: (node_ip, UDP_PORT).into(), allowed }))
     };
     peers.iter().filter_map(remote).collect()
 }

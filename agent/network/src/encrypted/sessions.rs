@@ -26,9 +26,9 @@ pub struct Sessions {
     local_key: Option<LocalKey>,
     remotes: BTreeMap<Key, Remote>,
     by_range: BTreeMap<Cidr, Key>,
-    by_machine: BTreeSet<(IpAddr, Key)>,
+    by_node_ip: BTreeSet<(IpAddr, Key)>,
     by_index: BTreeMap<u32, Key>,
-    open: BTreeMap<Key, Session>,
+    sessions: BTreeMap<Key, Session>,
     last_index: u32,
 }
 
@@ -39,7 +39,7 @@ struct LocalKey {
 }
 
 struct Session {
-    noise: Tunn,
+    tunnel: Tunn,
     remote: Remote,
     index: u32,
     initiated_at: Option<Instant>,
@@ -54,14 +54,14 @@ impl Session {
     }
 
     fn is_up(&self) -> bool {
-        self.noise.time_since_last_handshake().is_some()
+        self.tunnel.time_since_last_handshake().is_some()
     }
 
     /// Starts a handshake if one is due.
     fn initiate(&mut self, socket: &UdpSocket, buffer: &mut [u8]) {
-        if !self.is_up() && self.initiated_at.is_none_or(|at| at.elapsed() >= HANDSHAKE_RETRY) {
+        if !self.is_up() && self.initiated_at.is_none_or(|initiated_at| initiated_at.elapsed() >= HANDSHAKE_RETRY) {
             self.initiated_at = Some(Instant::now());
-            let initiation = self.noise.format_handshake_initiation(buffer, true);
+            let initiation = self.tunnel.format_handshake_initiation(buffer, true);
             self.send(socket, initiation);
         }
     }
@@ -74,40 +74,45 @@ impl Sessions {
         if self.local_key.as_ref().is_none_or(|local_key| local_key.public != public) {
             self.local_key =
                 Some(LocalKey { private, public, limiter: Arc::new(RateLimiter::new(&public, HANDSHAKES_PER_SECOND)) });
-            self.open.clear();
+            self.sessions.clear();
         }
     }
 
     pub fn set_peers(&mut self, remotes: BTreeMap<Key, Remote>) {
-        self.by_range = remotes.iter().flat_map(|(key, remote)| remote.allowed.iter().map(|to| (*to, *key))).collect();
-        self.by_machine = remotes.iter().map(|(key, remote)| (remote.endpoint.ip(), *key)).collect();
-        self.open.retain(|key, session| remotes.get(key) == Some(&session.remote));
+        self.by_range =
+            remotes.iter().flat_map(|(key, remote)| remote.allowed.iter().map(|range| (*range, *key))).collect();
+        self.by_node_ip = remotes.iter().map(|(key, remote)| (remote.endpoint.ip(), *key)).collect();
+        self.sessions.retain(|key, session| remotes.get(key) == Some(&session.remote));
         self.remotes = remotes;
     }
 
     /// The session for a key, created if needed. `None` for an unknown key.
     fn session_for(&mut self, key: Key) -> Option<&mut Session> {
-        if !self.open.contains_key(&key) {
+        if !self.sessions.contains_key(&key) {
             let local_key = self.local_key.as_ref()?;
             let remote = self.remotes.get(&key)?.clone();
             let mut indexes = (1..INDEXES).map(|step| (self.last_index + step) % INDEXES);
             let index = indexes.find(|index| !self.by_index.contains_key(index))?;
-            let noise =
+            let tunnel =
                 Tunn::new(local_key.private.clone(), key.into(), None, None, index, Some(local_key.limiter.clone()));
             self.last_index = index;
             self.by_index.insert(index, key);
-            self.open.insert(key, Session { noise, remote, index, initiated_at: None });
+            self.sessions.insert(key, Session { tunnel, remote, index, initiated_at: None });
         }
-        self.open.get_mut(&key)
+        self.sessions.get_mut(&key)
     }
 
     /// Encrypts and sends a local packet. `None` if no peer owns its destination.
     pub fn encrypt(&mut self, socket: &UdpSocket, packet: &[u8], buffer: &mut [u8]) -> Option<()> {
-        let to = Tunn::dst_address(packet)?;
-        let (_, key) = self.by_range.range(..=Cidr::host(to)).next_back().filter(|(range, _)| range.contains(to))?;
+        let destination = Tunn::dst_address(packet)?;
+        let (_, key) = self
+            .by_range
+            .range(..=Cidr::host(destination))
+            .next_back()
+            .filter(|(range, _)| range.contains(destination))?;
         let session = self.session_for(*key)?;
         session.initiate(socket, buffer);
-        let encrypted = session.noise.encapsulate(packet, buffer);
+        let encrypted = session.tunnel.encapsulate(packet, buffer);
         session.send(socket, encrypted);
         Some(())
     }
@@ -123,17 +128,17 @@ impl Sessions {
     ) -> Option<usize> {
         let sender = self.sender(socket, from, datagram, buffer);
         if let Some(session) = sender.and_then(|key| self.session_for(key)) {
-            let source = |source: IpAddr| session.remote.allowed.iter().any(|range| range.contains(source));
-            match session.noise.decapsulate(Some(from.ip()), datagram, buffer) {
-                TunnResult::WriteToTunnelV4(packet, ip) => return source(ip.into()).then_some(packet.len()),
-                TunnResult::WriteToTunnelV6(packet, ip) => return source(ip.into()).then_some(packet.len()),
+            let is_allowed = |source: IpAddr| session.remote.allowed.iter().any(|range| range.contains(source));
+            match session.tunnel.decapsulate(Some(from.ip()), datagram, buffer) {
+                TunnResult::WriteToTunnelV4(packet, ip) => return is_allowed(ip.into()).then_some(packet.len()),
+                TunnResult::WriteToTunnelV6(packet, ip) => return is_allowed(ip.into()).then_some(packet.len()),
                 TunnResult::Err(_) => {}
                 response => {
                     session.send(socket, response);
                     // Flush the packets queued during the handshake.
                     while session.is_up() {
-                        let waited = session.noise.decapsulate(None, &[], buffer);
-                        if !session.send(socket, waited) {
+                        let queued = session.tunnel.decapsulate(None, &[], buffer);
+                        if !session.send(socket, queued) {
                             break;
                         }
                     }
@@ -143,7 +148,7 @@ impl Sessions {
         }
 
         // A peer that still uses an earlier process's session would take 15 s to notice, so start a handshake.
-        let candidates = self.by_machine.range((from.ip(), [0; 32])..=(from.ip(), [u8::MAX; 32]));
+        let candidates = self.by_node_ip.range((from.ip(), [0; 32])..=(from.ip(), [u8::MAX; 32]));
         let candidates: Vec<_> = candidates.map(|(_, key)| *key).collect();
         if matches!(Tunn::parse_incoming_packet(datagram), Ok(Packet::PacketData(_))) {
             for key in candidates {
@@ -157,9 +162,9 @@ impl Sessions {
     fn sender(&self, socket: &UdpSocket, from: SocketAddr, datagram: &[u8], buffer: &mut [u8]) -> Option<Key> {
         let local_key = self.local_key.as_ref()?;
         let index = match local_key.limiter.verify_packet(Some(from.ip()), datagram, buffer) {
-            Ok(Packet::HandshakeInit(first)) => {
+            Ok(Packet::HandshakeInit(initiation)) => {
                 return Some(
-                    parse_handshake_anon(&local_key.private, &local_key.public, &first).ok()?.peer_static_public,
+                    parse_handshake_anon(&local_key.private, &local_key.public, &initiation).ok()?.peer_static_public,
                 );
             }
             Ok(Packet::HandshakeResponse(response)) => response.receiver_idx,
@@ -176,11 +181,11 @@ impl Sessions {
         if let Some(local_key) = &self.local_key {
             local_key.limiter.reset_count();
         }
-        self.open.retain(|_, session| {
-            let due = session.noise.update_timers(buffer);
-            session.send(socket, due);
-            !session.noise.is_expired()
+        self.sessions.retain(|_, session| {
+            let timer_result = session.tunnel.update_timers(buffer);
+            session.send(socket, timer_result);
+            !session.tunnel.is_expired()
         });
-        self.by_index.retain(|index, key| self.open.get(key).is_some_and(|session| session.index == *index));
+        self.by_index.retain(|index, key| self.sessions.get(key).is_some_and(|session| session.index == *index));
     }
 }

@@ -41,11 +41,11 @@ pub struct Userspace {
 }
 
 impl Userspace {
-    pub fn start(at: SocketAddr) -> Result<Userspace> {
+    pub fn start(address: SocketAddr) -> Result<Userspace> {
         let tun = open_tun().context(
             "this kernel has no WireGuard and /dev/net/tun is unavailable: load the wireguard or tun module",
         )?;
-        let socket = UdpSocket::bind(at).with_context(|| format!("listen at {at} (UDP)"))?;
+        let socket = UdpSocket::bind(address).with_context(|| format!("listen at {address} (UDP)"))?;
         socket.set_nonblocking(true)?;
         setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BYTES)?;
         setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BYTES)?;
@@ -62,8 +62,8 @@ impl Userspace {
         Ok(Userspace { commands, wakeup, thread: Some(thread) })
     }
 
-    pub fn send_command(&mut self, send_command: Command) -> Result<()> {
-        self.commands.send(send_command).ok().context("the WireGuard thread has stopped: restart the agent")?;
+    pub fn send_command(&mut self, command: Command) -> Result<()> {
+        self.commands.send(command).ok().context("the WireGuard thread has stopped: restart the agent")?;
         Ok(self.wakeup.write_all(&[0])?)
     }
 }
@@ -84,7 +84,7 @@ fn run_loop(
 ) {
     let mut packet = vec![0; PACKET_BYTES_MAX];
     let mut buffer = vec![0; 2 * PACKET_BYTES_MAX];
-    let mut ticked = Instant::now();
+    let mut last_tick = Instant::now();
     loop {
         let mut poll_fds = [wakeup.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         let _ = poll(&mut poll_fds, TICK_MS);
@@ -96,8 +96,8 @@ fn run_loop(
             Command::Key(private) => sessions.set_key(private),
             Command::Peers(remotes) => sessions.set_peers(remotes),
         });
-        if ticked.elapsed() >= Duration::from_millis(TICK_MS.into()) {
-            ticked = Instant::now();
+        if last_tick.elapsed() >= Duration::from_millis(TICK_MS.into()) {
+            last_tick = Instant::now();
             sessions.tick(socket, &mut buffer);
         }
 

@@ -35,10 +35,10 @@ impl TrustedZone {
         self.verified = None;
     }
 
-    pub fn reconcile(&mut self, wanted: BTreeSet<Cidr>, is_recorded: bool, repairs: &mut Repairs) {
-        if self.verified.as_ref() != Some(&wanted) {
-            let outcome = self.apply(&wanted, is_recorded);
-            self.verified = outcome.is_ok().then_some(wanted);
+    pub fn reconcile(&mut self, desired: BTreeSet<Cidr>, should_record: bool, repairs: &mut Repairs) {
+        if self.verified.as_ref() != Some(&desired) {
+            let outcome = self.apply(&desired, should_record);
+            self.verified = outcome.is_ok().then_some(desired);
             if let Some(outcome) = outcome.transpose() {
                 repairs.note("firewalld's trusted zone".into(), outcome);
             }
@@ -46,14 +46,14 @@ impl TrustedZone {
     }
 
     /// None if nothing had to change.
-    fn apply(&mut self, wanted: &BTreeSet<Cidr>, is_recorded: bool) -> Result<Option<()>> {
+    fn apply(&mut self, desired: &BTreeSet<Cidr>, should_record: bool) -> Result<Option<()>> {
         let listed = tool::run("firewall-cmd", &["--zone=trusted", "--list-sources"])?;
         let parse = |source: &str| source.parse().ok().or_else(|| source.parse().ok().map(Cidr::host));
         let present: BTreeSet<Cidr> = listed.split_whitespace().filter_map(parse).collect();
-        let missing = wanted - &present;
-        let stale = &(&self.added - wanted) & &present;
+        let missing = desired - &present;
+        let stale = &(&self.added - desired) & &present;
 
-        if is_recorded && !missing.is_empty() {
+        if should_record && !missing.is_empty() {
             record(&missing).unwrap_or_else(|error| tracing::warn!("cannot write {RECORD}: {error}"));
         }
 
@@ -66,7 +66,7 @@ impl TrustedZone {
             }
         }
 
-        self.added = &(&self.added | &missing) & wanted;
+        self.added = &(&self.added | &missing) & desired;
         Ok((!missing.is_empty() || !stale.is_empty()).then_some(()))
     }
 }

@@ -43,7 +43,7 @@ pub fn fingerprints() -> [Option<Info>; 2] {
 }
 
 pub fn reconcile(family: Family, hook: Hook, repairs: &mut Repairs) {
-    if let Some(outcome) = place(base(family), hook.chain()).transpose() {
+    if let Some(outcome) = ensure_rule(base(family), hook.chain()).transpose() {
         repairs.note(format!("chain {} of {}-legacy", hook.chain(), base(family)), outcome);
     }
 }
@@ -85,7 +85,7 @@ fn program(base: &str) -> Result<String> {
 }
 
 /// None if the rule is in place.
-fn place(base: &str, chain: &str) -> Result<Option<()>> {
+fn ensure_rule(base: &str, chain: &str) -> Result<Option<()>> {
     let program = program(base)?;
     let roles = roles(&program, chain)?;
     let Some(plan) = placement::plan(&roles) else { return Ok(None) };

@@ -96,9 +96,9 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
 
     let name = |hook: Hook| hook.chain().to_lowercase();
     for hook in traffic.hooks() {
-        let place =
+        let base_hook =
             nft::Hook { kind: Kind::Filter, number: hook as u32, priority: PRIORITY, device: None, drop: false };
-        batch.add_chain(&Chain { name: name(hook), hook: Some(place) });
+        batch.add_chain(&Chain { name: name(hook), hook: Some(base_hook) });
     }
 
     let mut mark = |hook, conditions: &[&[Expr]]| {

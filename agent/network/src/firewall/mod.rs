@@ -37,10 +37,10 @@ use marks::{PodTraffic, Traffic};
 const NODE_TABLE: &str = "skiff-firewall";
 const SERVER_TABLE: &str = "skiff-firewall-server";
 /// The member list and iptables-legacy send no notifications and are polled.
-const TICK: Duration = Duration::from_secs(1);
-const PERIOD: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// Batches the many transactions of a firewall that is starting.
-const PAUSE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 impl Network {
     /// Allows pod traffic, and traffic from other nodes and `servers` to the overlay, the API and the node's
@@ -56,8 +56,8 @@ impl Network {
                 let (config, peers) = if_alive(&inner, |inner| (inner.config.clone(), inner.routing.peers.clone()))?;
                 let servers = servers();
                 let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
-                let local = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
-                let tcp = local.map(SocketAddr::port).chain(tcp_ports().into_iter().filter(|port| *port != 0));
+                let local_servers = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
+                let tcp = local_servers.map(SocketAddr::port).chain(tcp_ports().into_iter().filter(|port| *port != 0));
                 let udp = match config.overlay {
                     Overlay::Auto | Overlay::Vxlan => Some(peers::UDP_PORT),
                     Overlay::Wireguard => Some(encrypted::UDP_PORT),
@@ -122,23 +122,27 @@ pub(crate) fn remove() -> Result<()> {
 }
 
 /// Like [`run`], for a thread that no task follows.
-fn run_logged(table: &str, wanted: impl Fn() -> Option<Traffic>) {
-    let mut last = Ok(());
-    let report = |round: Result<(), String>| {
-        if let Err(error) = &round
-            && round != last
+fn run_logged(table: &str, desired_traffic: impl Fn() -> Option<Traffic>) {
+    let mut last_result = Ok(());
+    let report = |result: Result<(), String>| {
+        if let Err(error) = &result
+            && result != last_result
         {
             tracing::warn!("{error}");
         }
-        last = round;
+        last_result = result;
     };
 
-    if let Err(error) = run(table, report, wanted) {
+    if let Err(error) = run(table, report, desired_traffic) {
         tracing::warn!("{error:#}");
     }
 }
 
-fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn() -> Option<Traffic>) -> Result<()> {
+fn run(
+    table: &str,
+    mut report: impl FnMut(Result<(), String>),
+    desired_traffic: impl Fn() -> Option<Traffic>,
+) -> Result<()> {
     let (nft, mut monitor) = match Nft::open_if_supported().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
         // Without nftables nothing can be marked, and a server without root cannot change the firewall.
@@ -148,12 +152,12 @@ fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn(
     };
 
     let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default() };
-    let mut due = Instant::now();
-    let mut backoff = TICK;
-    let mut last = None;
+    let mut next_reconcile = Instant::now();
+    let mut backoff = POLL_INTERVAL;
+    let mut last_inputs = None;
     loop {
-        let changes = monitor.wait(TICK.min(due.saturating_duration_since(Instant::now())));
-        let Some(traffic) = wanted() else { return Ok(()) };
+        let changes = monitor.wait(POLL_INTERVAL.min(next_reconcile.saturating_duration_since(Instant::now())));
+        let Some(traffic) = desired_traffic() else { return Ok(()) };
 
         let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
         if is_damaged {
@@ -163,9 +167,10 @@ fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn(
             firewall.trusted.invalidate();
         }
 
-        let now = (traffic, legacy::fingerprints());
-        if is_damaged || !changes.restructured.is_empty() || Instant::now() >= due || last.as_ref() != Some(&now) {
-            let repairs = firewall.reconcile(&now.0);
+        let inputs = (traffic, legacy::fingerprints());
+        let has_changed = is_damaged || !changes.restructured.is_empty() || last_inputs.as_ref() != Some(&inputs);
+        if has_changed || Instant::now() >= next_reconcile {
+            let repairs = firewall.reconcile(&inputs.0);
             report(match summary(&repairs.failed).as_str() {
                 "" => Ok(()),
                 failure => {
@@ -173,13 +178,13 @@ fn run(table: &str, mut report: impl FnMut(Result<(), String>), wanted: impl Fn(
                 }
             });
 
-            backoff = if repairs.failed.is_empty() { TICK } else { PERIOD.min(2 * backoff) };
+            backoff = if repairs.failed.is_empty() { POLL_INTERVAL } else { RECONCILE_INTERVAL.min(2 * backoff) };
             // A change is checked again soon: the agent and the server of one machine may both have made it.
             let is_settled = repairs.restored.is_empty() && repairs.failed.is_empty();
-            due = Instant::now() + if is_settled { PERIOD } else { backoff };
-            last = Some(now);
+            next_reconcile = Instant::now() + if is_settled { RECONCILE_INTERVAL } else { backoff };
+            last_inputs = Some(inputs);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(DEBOUNCE);
     }
 }
 
@@ -205,23 +210,23 @@ impl Firewall<'_> {
     }
 
     fn apply(&mut self, traffic: &Traffic, repairs: &mut Repairs) -> Result<()> {
-        let mut found = nftables::DetectedFirewalls::default();
+        let mut detected = nftables::DetectedFirewalls::default();
         for hook in traffic.hooks() {
-            nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut found, repairs)?;
+            nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut detected, repairs)?;
             for family in traffic.families().into_iter().filter(|family| legacy::is_loaded(*family)) {
-                found.needs_marks = true;
+                detected.needs_marks = true;
                 legacy::reconcile(family, hook, repairs);
             }
         }
 
         // A host without a firewall pays nothing per packet.
-        let marked = if found.needs_marks { traffic.clone() } else { Traffic::default() };
+        let marked = if detected.needs_marks { traffic.clone() } else { Traffic::default() };
         if self.marked.as_ref() != Some(&marked) {
             marks::write(&mut self.nft, self.table, &marked)?;
             self.marked = Some(marked);
         }
 
-        if found.is_firewalld_locked {
+        if detected.is_firewalld_locked {
             self.trusted.reconcile(traffic.sources(), !traffic.is_temporary, repairs);
         }
         Ok(())

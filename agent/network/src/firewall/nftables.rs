@@ -21,7 +21,7 @@ pub fn reconcile(
     nft: &mut Nft,
     hook: Hook,
     families: &BTreeSet<Family>,
-    found: &mut DetectedFirewalls,
+    detected: &mut DetectedFirewalls,
     repairs: &mut Repairs,
 ) -> Result<()> {
     for chain in nft.filter_chains()? {
@@ -38,13 +38,13 @@ pub fn reconcile(
             continue;
         }
         if firewalld::is_firewalld_table(table) && nft.is_owned(table)? {
-            found.is_firewalld_locked = true;
+            detected.is_firewalld_locked = true;
             continue;
         }
 
-        found.needs_marks = true;
+        detected.needs_marks = true;
         let Some(plan) = placement::plan(&roles) else { continue };
-        match place(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {
+        match insert_accept_rule(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {
             // The chain changed meanwhile, which causes another pass.
             Err(error) if error.is_not_found() => {}
             outcome => repairs.note(format!("chain {name} of nftables table {table}"), outcome),
@@ -74,7 +74,12 @@ fn role(rule: &Rule) -> Role {
     }
 }
 
-fn place(nft: &mut Nft, chain: &FilterChain, rules: &[Rule], before: Option<u64>) -> skiff_netlink::Result<()> {
+fn insert_accept_rule(
+    nft: &mut Nft,
+    chain: &FilterChain,
+    rules: &[Rule],
+    before: Option<u64>,
+) -> skiff_netlink::Result<()> {
     let FilterChain { table, name, .. } = chain;
     let mut commit = |condition: Vec<Expr>| {
         let mut batch = Batch::new(table.family, &table.name);

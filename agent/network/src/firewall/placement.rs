@@ -50,7 +50,8 @@ pub struct Plan {
 pub fn plan(rules: &[Role]) -> Option<Plan> {
     let before = rules.iter().position(|role| *role == Role::CatchAll);
     let is_in_place = rules[..before.unwrap_or(rules.len())].last() == Some(&Role::Ours);
-    (!is_in_place || rules.iter().filter(|role| **role == Role::Ours).count() > 1).then_some(Plan { before })
+    let has_duplicates = rules.iter().filter(|role| **role == Role::Ours).count() > 1;
+    (!is_in_place || has_duplicates).then_some(Plan { before })
 }
 
 #[cfg(test)]

@@ -56,8 +56,8 @@ impl Peers {
     /// An `ipBlock` with its exceptions.
     pub fn block(block: Cidr, except: &[Cidr]) -> Peers {
         let interval = |cidr: &Cidr| (number(cidr.base()), number(cidr.last()));
-        let left = without(interval(&block), except.iter().map(interval).collect());
-        Peers::Blocks(left.into_iter().flat_map(|part| of_family(part, block.base().is_ipv4())).collect())
+        let remaining = without(interval(&block), except.iter().map(interval).collect());
+        Peers::Blocks(remaining.into_iter().flat_map(|part| of_family(part, block.base().is_ipv4())).collect())
     }
 
     /// Merges all blocks into one value, so that they do not multiply with ports.
@@ -84,10 +84,10 @@ impl Ports {
 
 impl AllowList {
     /// The union of these rules, or `None` if it allows everything.
-    pub fn union(lines: impl IntoIterator<Item = AllowRule>) -> Option<AllowList> {
+    pub fn union(rules: impl IntoIterator<Item = AllowRule>) -> Option<AllowList> {
         let mut blocks = BTreeMap::<Ports, Vec<Interval>>::new();
         let mut others = BTreeMap::<Peers, Vec<Ports>>::new();
-        for AllowRule { peers, ports } in lines {
+        for AllowRule { peers, ports } in rules {
             match peers {
                 Peers::Blocks(intervals) => blocks.entry(ports).or_default().extend(intervals),
                 peers => others.entry(peers).or_default().push(ports),
@@ -107,31 +107,31 @@ impl AllowList {
             ports,
         });
 
-        let lines: BTreeSet<AllowRule> = others.chain(blocks).collect();
+        let rules: BTreeSet<AllowRule> = others.chain(blocks).collect();
         let everything = AllowRule { peers: Peers::Any, ports: Ports::All };
-        (!lines.contains(&everything)).then(|| AllowList::new(lines.into_iter().collect()))
+        (!rules.contains(&everything)).then(|| AllowList::new(rules.into_iter().collect()))
     }
 
-    fn new(lines: Vec<AllowRule>) -> AllowList {
+    fn new(rules: Vec<AllowRule>) -> AllowList {
         // The hash must be long enough that a policy author cannot produce a collision with another's rules.
-        let digest = Sha256::digest(format!("{lines:?}"));
-        AllowList { name: hex::encode(&digest[..16]), lines }
+        let digest = Sha256::digest(format!("{rules:?}"));
+        AllowList { name: hex::encode(&digest[..16]), lines: rules }
     }
 
     /// The number of address and port intervals in the rules.
     pub fn elements(&self) -> usize {
-        let size = |line: &AllowRule| {
-            let blocks = if let Peers::Blocks(intervals) = &line.peers { intervals.len() } else { 0 };
-            blocks + if let Ports::Numbers(_, intervals) = &line.ports { intervals.len() } else { 0 }
+        let size = |rule: &AllowRule| {
+            let blocks = if let Peers::Blocks(intervals) = &rule.peers { intervals.len() } else { 0 };
+            blocks + if let Ports::Numbers(_, intervals) = &rule.ports { intervals.len() } else { 0 }
         };
         self.lines.iter().map(size).sum()
     }
 
     /// The referenced groups, and whether their ports are used.
     pub fn groups(&self) -> impl Iterator<Item = (&String, bool)> {
-        self.lines.iter().flat_map(|line| {
-            let pods = if let Peers::Group(name) = &line.peers { Some((name, false)) } else { None };
-            let ports = if let Ports::Named(_, name) = &line.ports { Some((name, true)) } else { None };
+        self.lines.iter().flat_map(|rule| {
+            let pods = if let Peers::Group(name) = &rule.peers { Some((name, false)) } else { None };
+            let ports = if let Ports::Named(_, name) = &rule.ports { Some((name, true)) } else { None };
             pods.into_iter().chain(ports)
         })
     }

@@ -63,9 +63,9 @@ impl PolicyEnforcer {
     pub fn apply<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Result<()> {
         let (Some(policies), Some(nft)) = (&self.policies, &mut self.nft) else { return Ok(()) };
         let desired = Program::new(policies, pods.into_iter().filter(|(uid, _)| !uid.starts_with(PROBE_UID)));
-        if let Some(now) = self.in_kernel.take() {
+        if let Some(current) = self.in_kernel.take() {
             let mut batch = Batch::new(self.family, TABLE);
-            change(&mut batch, &now, &desired);
+            change(&mut batch, &current, &desired);
             match nft.commit("change the rules of network policies", batch) {
                 Ok(()) => {
                     self.in_kernel = Some(desired);

@@ -26,7 +26,7 @@ pub fn merged(mut intervals: Vec<Interval>) -> Vec<Interval> {
     let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
     for (first, last) in intervals.into_iter().filter(|(first, last)| first <= last) {
         match merged.last_mut() {
-            Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
+            Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
             _ => merged.push((first, last)),
         }
     }
@@ -35,18 +35,18 @@ pub fn merged(mut intervals: Vec<Interval>) -> Vec<Interval> {
 
 /// Subtracts intervals from an interval.
 pub fn without(range: Interval, except: Vec<Interval>) -> Vec<Interval> {
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     let mut next = Some(range.0);
     for (first, last) in merged(except) {
-        let Some(from) = next.filter(|from| *from <= range.1) else { break };
-        if first > from {
-            left.push((from, range.1.min(first - 1)));
+        let Some(start) = next.filter(|start| *start <= range.1) else { break };
+        if first > start {
+            remaining.push((start, range.1.min(first - 1)));
         }
-        next = last.checked_add(1).map(|after| after.max(from));
+        next = last.checked_add(1).map(|after| after.max(start));
     }
 
-    left.extend(next.filter(|from| *from <= range.1).map(|from| (from, range.1)));
-    left
+    remaining.extend(next.filter(|start| *start <= range.1).map(|start| (start, range.1)));
+    remaining
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub struct Program {
     chains: BTreeMap<String, (Direction, Arc<AllowList>)>,
     /// The target chain, by map and key.
     elements: BTreeMap<(&'static str, Vec<u8>), String>,
-    selves: BTreeSet<Vec<u8>>,
+    self_sources: BTreeSet<Vec<u8>>,
     /// Keyed by group name and whether ports are used.
     groups: BTreeMap<(String, bool), Members>,
 }
@@ -30,14 +30,14 @@ pub struct Program {
 impl Program {
     /// Builds the program for pods given by UID and address. Unknown pods are fully isolated.
     pub fn new<'a>(policies: &Policies, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Program {
-        let nothing = Arc::new(AllowList::default());
-        let closed = Isolation { ingress: Some(nothing.clone()), egress: Some(nothing) };
+        let deny_all = Arc::new(AllowList::default());
+        let fully_isolated = Isolation { ingress: Some(deny_all.clone()), egress: Some(deny_all) };
 
         let mut program = Program::default();
         for (uid, ip) in pods {
-            let Isolation { ingress, egress } = policies.pod(uid).unwrap_or(&closed);
+            let Isolation { ingress, egress } = policies.pod(uid).unwrap_or(&fully_isolated);
             if ingress.is_some() || egress.is_some() {
-                program.selves.insert(source_key(uid, ip));
+                program.self_sources.insert(source_key(uid, ip));
             }
             if let Some(allowed) = ingress {
                 program.isolate((TO_PODS, skiff_netlink::octets(ip)), Direction::In, allowed, policies);
@@ -75,73 +75,73 @@ impl Program {
 }
 
 /// Adds the differences to `batch`, ordered so that nothing references a missing object.
-pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
-    match (from.is_empty(), to.is_empty()) {
+pub fn change(batch: &mut Batch, old: &Program, new: &Program) {
+    match (old.is_empty(), new.is_empty()) {
         (true, true) => return,
         (true, false) => table::base(batch),
         (false, true) => return batch.delete_table(),
         (false, false) => {}
     }
 
-    for ((name, with_ports), members) in &to.groups {
-        let before = from.groups.get(&(name.clone(), *with_ports));
-        if before.is_none() {
+    for ((name, with_ports), members) in &new.groups {
+        let old_members = old.groups.get(&(name.clone(), *with_ports));
+        if old_members.is_none() {
             batch.add_map(&table::group_set(name, *with_ports, batch.family()));
         }
-        change_group(batch, name, *with_ports, before.unwrap_or(&Members::new()), members);
+        change_group(batch, name, *with_ports, old_members.unwrap_or(&Members::new()), members);
     }
 
-    for (name, (direction, allowed)) in to.chains.iter().filter(|(name, _)| !from.chains.contains_key(*name)) {
+    for (name, (direction, allowed)) in new.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)) {
         batch.add_chain(&Chain { name: name.clone(), hook: None });
         table::write(batch, name, *direction, &allowed.lines);
     }
-    change_elements(batch, from, to);
+    change_elements(batch, old, new);
 
-    let dead: Vec<_> = from.chains.keys().filter(|name| !to.chains.contains_key(*name)).collect();
-    for name in &dead {
+    let removed_chains: Vec<_> = old.chains.keys().filter(|name| !new.chains.contains_key(*name)).collect();
+    for name in &removed_chains {
         batch.flush_chain(name);
     }
-    for name in &dead {
+    for name in &removed_chains {
         batch.delete_chain(name);
     }
-    for (name, _) in from.groups.keys().filter(|group| !to.groups.contains_key(*group)) {
+    for (name, _) in old.groups.keys().filter(|group| !new.groups.contains_key(*group)) {
         batch.delete_map(&table::group_name(name));
     }
 }
 
-fn change_group(batch: &mut Batch, name: &str, with_ports: bool, from: &Members, to: &Members) {
-    let mut gone = Vec::new();
-    let mut fresh = Vec::new();
-    for difference in from.diff(to) {
+fn change_group(batch: &mut Batch, name: &str, with_ports: bool, old: &Members, new: &Members) {
+    let mut removed = Vec::new();
+    let mut added = Vec::new();
+    for difference in old.diff(new) {
         match difference {
             DiffItem::Add(member, _) | DiffItem::Remove(member, _) if !batch.family().has(member.ip) => {}
-            DiffItem::Add(member, _) => fresh.push((table::member(member, with_ports), Data::None)),
-            DiffItem::Remove(member, _) => gone.push(table::member(member, with_ports)),
+            DiffItem::Add(member, _) => added.push((table::member(member, with_ports), Data::None)),
+            DiffItem::Remove(member, _) => removed.push(table::member(member, with_ports)),
             DiffItem::Update { .. } => {}
         }
     }
 
     let set = table::group_name(name);
-    batch.delete_elements(&set, &gone);
-    batch.add_elements(&set, &fresh);
+    batch.delete_elements(&set, &removed);
+    batch.add_elements(&set, &added);
 }
 
-fn change_elements(batch: &mut Batch, from: &Program, to: &Program) {
+fn change_elements(batch: &mut Batch, old: &Program, new: &Program) {
     for map in [FROM_PODS, TO_PODS] {
         let only_in = |program: &'_ Program, other: &Program| -> Vec<(Vec<u8>, Data)> {
             let elements = program.elements.iter().filter(|((map_name, _), _)| *map_name == map);
-            let differ = elements.filter(|(element, chain)| other.elements.get(*element) != Some(chain));
-            differ.map(|((_, key), chain)| (key.clone(), table::jump_to(chain))).collect()
+            let changed = elements.filter(|(element, chain)| other.elements.get(*element) != Some(chain));
+            changed.map(|((_, key), chain)| (key.clone(), table::jump_to(chain))).collect()
         };
-        let gone: Vec<_> = only_in(from, to).into_iter().map(|(key, _)| key).collect();
-        batch.delete_elements(map, &gone);
-        batch.add_elements(map, &only_in(to, from));
+        let removed: Vec<_> = only_in(old, new).into_iter().map(|(key, _)| key).collect();
+        batch.delete_elements(map, &removed);
+        batch.add_elements(map, &only_in(new, old));
     }
 
-    let gone: Vec<_> = from.selves.difference(&to.selves).cloned().collect();
-    let fresh: Vec<_> = to.selves.difference(&from.selves).map(|key| (key.clone(), Data::None)).collect();
-    batch.delete_elements(SELVES, &gone);
-    batch.add_elements(SELVES, &fresh);
+    let removed: Vec<_> = old.self_sources.difference(&new.self_sources).cloned().collect();
+    let added: Vec<_> = new.self_sources.difference(&old.self_sources).map(|key| (key.clone(), Data::None)).collect();
+    batch.delete_elements(SELVES, &removed);
+    batch.add_elements(SELVES, &added);
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ impl FromStr for Member {
     type Err = std::net::AddrParseError;
 
     fn from_str(text: &str) -> Result<Member, Self::Err> {
-        let with_port = || text.parse().map(|at: std::net::SocketAddr| Member { ip: at.ip(), port: at.port() });
+        let with_port =
+            || text.parse().map(|address: std::net::SocketAddr| Member { ip: address.ip(), port: address.port() });
         text.parse().map(|ip| Member { ip, port: 0 }).or_else(|_| with_port())
     }
 }

@@ -93,10 +93,10 @@ pub fn member(member: &Member, with_ports: bool) -> Vec<u8> {
 }
 
 /// Writes the allow rules to a chain, followed by a drop.
-pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[AllowRule]) {
-    for line in lines {
-        let Some(mut rule) = peers(batch, direction, &line.peers) else { continue };
-        rule.extend(ports(batch, &line.ports));
+pub fn write(batch: &mut Batch, chain: &str, direction: Direction, allow_rules: &[AllowRule]) {
+    for allow_rule in allow_rules {
+        let Some(mut rule) = peers(batch, direction, &allow_rule.peers) else { continue };
+        rule.extend(ports(batch, &allow_rule.ports));
         rule.push(Expr::Verdict(Verdict::Return));
         batch.add_rule(chain, &rule);
     }
@@ -105,15 +105,16 @@ pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[Allo
 
 /// `None` if no peer is in the table's IP family.
 fn peers(batch: &mut Batch, direction: Direction, peers: &Peers) -> Option<Vec<Expr>> {
-    let other_end = Expr::Load(if direction == Direction::In { Load::Source } else { Load::Destination }, REG_1);
+    let load_peer_address =
+        Expr::Load(if direction == Direction::In { Load::Source } else { Load::Destination }, REG_1);
     match peers {
         Peers::Any => Some(Vec::new()),
-        Peers::Group(name) => Some(vec![other_end, Expr::InSet(group_name(name), REG_1)]),
+        Peers::Group(name) => Some(vec![load_peer_address, Expr::InSet(group_name(name), REG_1)]),
         Peers::Blocks(intervals) => {
             let family = batch.family();
             let intervals: Vec<_> =
                 intervals.iter().flat_map(|block| of_family(*block, family == Family::Ipv4)).collect();
-            (!intervals.is_empty()).then(|| vec![other_end, in_intervals(batch, family.address(), &intervals)])
+            (!intervals.is_empty()).then(|| vec![load_peer_address, in_intervals(batch, family.address(), &intervals)])
         }
     }
 }

@@ -36,20 +36,20 @@ pub struct Forwarder {
 impl Forwarder {
     /// Each address is a source of its own, because a node's pods share a /64.
     fn permit(&self, from: SocketAddr) -> Option<[Slot; 2]> {
-        let [own_limit, shared] = &self.limits;
-        Some([own_limit.try_acquire(from.ip())?, shared.try_acquire(from.ip())?])
+        let [own_limit, shared_limit] = &self.limits;
+        Some([own_limit.try_acquire(from.ip())?, shared_limit.try_acquire(from.ip())?])
     }
 
     /// Accepts TCP connections, which outlive this task.
     pub async fn tcp(self, listener: TcpListener) {
-        for turn in 0.. {
+        for rotation in 0.. {
             let Ok((client, from)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            let to = self.frontends.borrow().choose(self.frontend, from.ip(), turn);
-            if let Some((to, permit)) = to.zip(self.permit(from)) {
-                tokio::spawn(async move { drop((connection(client, to).await, permit)) });
+            let endpoint = self.frontends.borrow().choose(self.frontend, from.ip(), rotation);
+            if let Some((endpoint, permit)) = endpoint.zip(self.permit(from)) {
+                tokio::spawn(async move { drop((connection(client, endpoint).await, permit)) });
             }
         }
     }
@@ -59,22 +59,23 @@ impl Forwarder {
         let socket = Arc::new(socket);
         let mut tasks = JoinSet::new();
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let mut turn = 0;
+        let mut rotation = 0;
         loop {
             let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
-            if std::iter::from_fn(|| tasks.try_join_next()).count() > 0 {
-                flows.retain(|_, (_, waiting)| !waiting.is_closed());
+            let finished_tasks = std::iter::from_fn(|| tasks.try_join_next()).count();
+            if finished_tasks > 0 {
+                flows.retain(|_, (_, sender)| !sender.is_closed());
             }
 
             let frontends = self.frontends.borrow();
-            if !flows.get(&from).is_some_and(|(to, _)| frontends.allows(self.frontend, from.ip(), *to)) {
-                turn += 1;
-                let to = frontends.choose(self.frontend, from.ip(), turn);
-                let Some((to, permit)) = to.zip(self.permit(from)) else { continue };
-                let (waiting, datagrams) = mpsc::channel(DATAGRAMS_WAITING_MAX);
+            if !flows.get(&from).is_some_and(|(endpoint, _)| frontends.allows(self.frontend, from.ip(), *endpoint)) {
+                rotation += 1;
+                let endpoint = frontends.choose(self.frontend, from.ip(), rotation);
+                let Some((endpoint, permit)) = endpoint.zip(self.permit(from)) else { continue };
+                let (sender, datagrams) = mpsc::channel(DATAGRAMS_WAITING_MAX);
                 let socket = socket.clone();
-                tasks.spawn(async move { drop((flow(&socket, from, datagrams, to).await, permit)) });
-                flows.insert(from, (to, waiting));
+                tasks.spawn(async move { drop((flow(&socket, from, datagrams, endpoint).await, permit)) });
+                flows.insert(from, (endpoint, sender));
             }
 
             let _ = flows[&from].1.try_send(buffer[..length].to_vec());
@@ -82,13 +83,13 @@ impl Forwarder {
     }
 }
 
-async fn connection(mut client: TcpStream, to: Endpoint) -> io::Result<()> {
+async fn connection(mut client: TcpStream, endpoint: Endpoint) -> io::Result<()> {
     let copy = async {
-        let mut server = timeout(CONNECT_TIMEOUT, TcpStream::connect((to.ip, to.port))).await??;
-        for side in [&client, &server] {
-            side.set_nodelay(true)?;
+        let mut server = timeout(CONNECT_TIMEOUT, TcpStream::connect((endpoint.ip, endpoint.port))).await??;
+        for stream in [&client, &server] {
+            stream.set_nodelay(true)?;
             // A pod can disappear without closing its connections.
-            setsockopt(side, sockopt::KeepAlive, &true)?;
+            setsockopt(stream, sockopt::KeepAlive, &true)?;
         }
         tokio::io::copy_bidirectional(&mut client, &mut server).await
     };
@@ -103,16 +104,16 @@ async fn flow(
     frontend: &UdpSocket,
     client: SocketAddr,
     mut datagrams: mpsc::Receiver<Vec<u8>>,
-    to: Endpoint,
+    endpoint: Endpoint,
 ) -> io::Result<()> {
-    let server = UdpSocket::bind((Cidr::around(to.ip, 0).base(), 0)).await?;
-    server.connect((to.ip, to.port)).await?;
+    let server = UdpSocket::bind((Cidr::around(endpoint.ip, 0).base(), 0)).await?;
+    server.connect((endpoint.ip, endpoint.port)).await?;
 
     let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
     loop {
         reply.clear();
         tokio::select! {
-            sent = timeout(UDP_IDLE, datagrams.recv()) => match sent {
+            received = timeout(UDP_IDLE, datagrams.recv()) => match received {
                 Ok(Some(bytes)) => server.send(&bytes).await?,
                 _ => return Ok(()),
             },

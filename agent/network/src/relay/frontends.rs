@@ -12,7 +12,7 @@ use crate::rules::Endpoint;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frontend {
     pub protocol: Protocol,
-    pub at: SocketAddr,
+    pub address: SocketAddr,
 }
 
 /// All relay listen addresses, with their chains.
@@ -37,7 +37,7 @@ impl Frontends {
                 };
                 if ip.is_none() || ip != dns_ip {
                     chains.insert(
-                        Frontend { protocol: id.protocol(), at: (ip.unwrap_or(node_ip), port).into() },
+                        Frontend { protocol: id.protocol(), address: (ip.unwrap_or(node_ip), port).into() },
                         id.clone(),
                     );
                 }
@@ -53,32 +53,35 @@ impl Frontends {
         loop {
             match lines.next()? {
                 ChainRule::Balance { endpoints, sticky } => return Some((endpoints, sticky.is_some())),
-                ChainRule::Host(ip, to) if ip.is_none_or(|ip| ip == frontend.at.ip()) => {
-                    return Some((std::slice::from_ref(to), false));
+                ChainRule::Host(ip, endpoint) if ip.is_none_or(|ip| ip == frontend.address.ip()) => {
+                    return Some((std::slice::from_ref(endpoint), false));
                 }
-                ChainRule::From(range, other) if range.contains(client) => lines = lines_of(other)?,
+                ChainRule::From(range, target) if range.contains(client) => lines = lines_of(target)?,
                 // A connection to a local address has that address as its source.
-                ChainRule::FromNode(other) if client == frontend.at.ip() => lines = lines_of(other)?,
+                ChainRule::FromNode(target) if client == frontend.address.ip() => lines = lines_of(target)?,
                 ChainRule::Host(..) | ChainRule::From(..) | ChainRule::FromNode(_) | ChainRule::Mark => {}
                 ChainRule::Drop | ChainRule::Reject => return None,
             }
         }
     }
 
-    /// The endpoint for a frontend's `turn`th connection. Affinity uses rendezvous hashing, so it survives the removal
-    /// of other endpoints.
-    pub fn choose(&self, frontend: Frontend, client: IpAddr, turn: usize) -> Option<Endpoint> {
+    /// The endpoint for a new connection; `rotation` counts the frontend's connections. Affinity uses rendezvous
+    /// hashing, so it survives the removal of other endpoints.
+    pub fn choose(&self, frontend: Frontend, client: IpAddr, rotation: usize) -> Option<Endpoint> {
         let (endpoints, is_sticky) = self.endpoints(frontend, client)?;
         if is_sticky {
-            endpoints.iter().max_by_key(|to| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, to))).copied()
+            endpoints
+                .iter()
+                .max_by_key(|endpoint| BuildHasherDefault::<DefaultHasher>::new().hash_one((client, endpoint)))
+                .copied()
         } else {
-            endpoints.get(turn.checked_rem(endpoints.len())?).copied()
+            endpoints.get(rotation.checked_rem(endpoints.len())?).copied()
         }
     }
 
     /// Whether an endpoint is still valid for a client.
-    pub fn allows(&self, frontend: Frontend, client: IpAddr, to: Endpoint) -> bool {
-        self.endpoints(frontend, client).is_some_and(|(endpoints, _)| endpoints.contains(&to))
+    pub fn allows(&self, frontend: Frontend, client: IpAddr, endpoint: Endpoint) -> bool {
+        self.endpoints(frontend, client).is_some_and(|(endpoints, _)| endpoints.contains(&endpoint))
     }
 }
 
@@ -106,9 +109,9 @@ mod tests {
         state.insert(PortKey { namespace: "d".into(), service: "s".into(), protocol, port: 80 }, port);
         let program = Program::default().next(&state, [], &["10.42.0.0/16".parse().unwrap()]);
         let doors = Frontends::of(program, ip("192.0.2.1"), Some(ip("10.43.0.10")));
-        let check = |at: &str, client: &str, expect: Option<u16>| {
-            let to = doors.choose(Frontend { protocol, at: at.parse().unwrap() }, ip(client), 7);
-            assert_eq!(to.map(|to| to.port), expect, "{client} to {at}");
+        let check = |address: &str, client: &str, expect: Option<u16>| {
+            let to = doors.choose(Frontend { protocol, address: address.parse().unwrap() }, ip(client), 7);
+            assert_eq!(to.map(|to| to.port), expect, "{client} to {address}");
         };
         check("10.43.0.5:80", "10.42.1.1", Some(1));
         check("10.43.0.10:80", "10.42.1.1", None);

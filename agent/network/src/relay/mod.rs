@@ -41,11 +41,11 @@ pub struct Relay {
     node_ip: IpAddr,
     dns_ip: Option<IpAddr>,
     node: Side,
-    own_side: Side,
+    relay_side: Side,
     assigned: BTreeSet<IpAddr>,
     frontends: watch::Sender<Frontends>,
     /// `None` if binding failed, which has been logged.
-    open: BTreeMap<Frontend, Option<JoinHandle<()>>>,
+    listeners: BTreeMap<Frontend, Option<JoinHandle<()>>>,
     flow_permits: Limiter,
     /// Runs in the node's namespace and isolates relay traffic from the agent's other work. `None` only during drop.
     runtime: Option<Runtime>,
@@ -76,8 +76,8 @@ impl Relay {
         let mut rt = Rt::open()?;
         // The kernel destroys an earlier agent's namespace asynchronously.
         rt.link(name)?.map_or(Ok(()), |old| rt.delete_link(old.index))?;
-        let far = VethEnd { name, mac: Some(MAC), namespace: Some(namespace.as_fd()) };
-        rt.add_veth(VethEnd { name, mac: Some(NODE_MAC), namespace: None }, far, MTU, "")?;
+        let relay_end = VethEnd { name, mac: Some(MAC), namespace: Some(namespace.as_fd()) };
+        rt.add_veth(VethEnd { name, mac: Some(NODE_MAC), namespace: None }, relay_end, MTU, "")?;
 
         let node = Side::up(netns::current()?, name)?;
         let mut side = Side::up(namespace, name)?;
@@ -87,15 +87,15 @@ impl Relay {
 
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
-        let (assigned, frontends, open) = Default::default();
+
         Ok(Relay {
             node_ip,
             dns_ip,
             node,
-            own_side: side,
-            assigned,
-            frontends,
-            open,
+            relay_side: side,
+            assigned: BTreeSet::new(),
+            frontends: watch::Sender::default(),
+            listeners: BTreeMap::new(),
             flow_permits: Limiter::new("relayed flows", FLOWS_MAX, FLOWS_MAX / 4),
             runtime: Some(runtime),
         })
@@ -108,24 +108,21 @@ impl Relay {
 
         let frontends = self.frontends.borrow();
         let runtime = self.runtime.as_ref().context("the relay has stopped")?;
-        for task in self
-            .open
-            .extract_if(.., |frontend, _| !frontends.chains.contains_key(frontend))
-            .filter_map(|(_, task)| task)
-        {
+        let removed = self.listeners.extract_if(.., |frontend, _| !frontends.chains.contains_key(frontend));
+        for task in removed.filter_map(|(_, task)| task) {
             task.abort();
             let _ = runtime.block_on(task);
         }
 
-        let _inside = runtime.enter();
+        let _runtime_guard = runtime.enter();
         for (frontend, chain) in &frontends.chains {
-            let known = self.open.get(frontend);
-            if known.is_none_or(Option::is_none) {
+            let existing = self.listeners.get(frontend);
+            if existing.is_none_or(Option::is_none) {
                 let task = self.spawn_listener(*frontend, chain);
-                if let (Err(error), None) = (&task, known) {
-                    tracing::warn!("cannot serve {chain} at {}: {error:#}", frontend.at);
+                if let (Err(error), None) = (&task, existing) {
+                    tracing::warn!("cannot serve {chain} at {}: {error:#}", frontend.address);
                 }
-                self.open.insert(*frontend, task.ok());
+                self.listeners.insert(*frontend, task.ok());
             }
         }
         Ok(())
@@ -134,7 +131,7 @@ impl Relay {
     /// Routes exactly these addresses to the relay.
     fn assign_ips(&mut self, ips: BTreeSet<IpAddr>) -> Result<()> {
         let node = &mut self.node;
-        let side = &mut self.own_side;
+        let side = &mut self.relay_side;
         for &ip in ips.symmetric_difference(&self.assigned) {
             let address = Address::host(side.device, ip, libc::RT_SCOPE_UNIVERSE);
             let route = Route { source: Some(self.node_ip), ..Route::direct(Cidr::host(ip), node.device, PROTOCOL) };
@@ -154,8 +151,8 @@ impl Relay {
     }
 
     fn spawn_listener(&self, frontend: Frontend, chain: &ChainId) -> Result<JoinHandle<()>> {
-        let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.own_side } else { &self.node };
-        let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(frontend, kind))??);
+        let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.relay_side } else { &self.node };
+        let bind_socket = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(frontend, kind))??);
 
         let forwarder = Forwarder {
             frontend,
@@ -167,8 +164,8 @@ impl Relay {
         };
 
         Ok(match frontend.protocol {
-            Protocol::Tcp => tokio::spawn(forwarder.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),
-            Protocol::Udp => tokio::spawn(forwarder.udp(UdpSocket::from_std(bound(SockType::Datagram)?.into())?)),
+            Protocol::Tcp => tokio::spawn(forwarder.tcp(TcpListener::from_std(bind_socket(SockType::Stream)?.into())?)),
+            Protocol::Udp => tokio::spawn(forwarder.udp(UdpSocket::from_std(bind_socket(SockType::Datagram)?.into())?)),
             Protocol::Sctp => anyhow::bail!("SCTP needs nftables"),
         })
     }
@@ -189,12 +186,12 @@ impl Drop for Relay {
 }
 
 fn bind(frontend: Frontend, kind: SockType) -> io::Result<OwnedFd> {
-    let family = if frontend.at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let family = if frontend.address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
     // A load balancer address is assigned to the node only while the node announces it.
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
-    socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(frontend.at))?;
+    socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(frontend.address))?;
     if kind == SockType::Stream {
         socket::listen(&socket, Backlog::MAXCONN)?;
     }
