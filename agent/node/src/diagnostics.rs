@@ -30,20 +30,20 @@ struct HostReadings {
     /// The cgroup v2 controllers and v1 hierarchies.
     controllers: String,
     /// Forwarding sysctls that are off for an IP family that pods use.
-    unforwarded: Vec<&'static str>,
+    disabled_sysctls: Vec<&'static str>,
 }
 
 /// `dir` is the agent's data directory.
-pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
+pub(super) fn route(network: &Network, dns: &NodeDns, dir: &Path) -> Router {
     let probe_pods = probe_pods::routes(network.clone());
-    let node = Arc::new(tokio::sync::Mutex::new((network.clone(), names.clone(), dir.to_owned())));
+    let node = Arc::new(tokio::sync::Mutex::new((network.clone(), dns.clone(), dir.to_owned())));
     let handler = async move || {
         // Run one check at a time: each uses threads, and peers rate-limit their ICMP errors.
-        let (network, names, dir) = &*node.lock().await;
+        let (network, dns, dir) = &*node.lock().await;
         let mut faults = faults(&read(dir, &network.pods()));
         faults.extend(data_faults(dir));
         faults.extend(network.degraded_warning().map(str::to_owned));
-        let dns_problems = names.server.dns_problems();
+        let dns_problems = dns.server.dns_problems();
         let advise = |message| format!("{message}; check /etc/resolv.conf, or set --dns-upstream");
         faults.extend(dns_problems.iter().map(advise));
 
@@ -61,7 +61,7 @@ pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
 
 /// The faults of the host and of the agent's data, without those of disk space. Blocks.
 pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
-    // The list of problems judges disks by their own measurements, and a missing controller is no outage.
+    // The problem list evaluates disks from separate measurements, and a missing controller is not an outage.
     let readings = HostReadings { blocks: (0, 0), files: (0, 0), ..read(dir, &network.pods()) };
     let readings = HostReadings { controllers: "cpu memory pids".into(), ..readings };
     faults(&readings).into_iter().chain(data_faults(dir)).collect()
@@ -69,7 +69,7 @@ pub(crate) fn standing_faults(network: &Network, dir: &Path) -> Vec<String> {
 
 /// Reports a second cluster, a missing volume disk, and missing data that pods wait for. `dir` is the agent's.
 pub fn data_faults(dir: &Path) -> Vec<String> {
-    let split = match crate::membership::cluster_pin::ClusterPin::load(dir) {
+    let cluster_conflict = match crate::membership::cluster_pin::ClusterPin::load(dir) {
         Ok(pin) => pin.conflict(),
         Err(error) => Some(format!("cannot read which cluster this node follows: {error}")),
     };
@@ -77,7 +77,7 @@ pub fn data_faults(dir: &Path) -> Vec<String> {
     let volumes = skiff_pods::LocalVolumes::new(&dir.join("volumes")).faults(&dir.join("pods"));
     let folders = skiff_pods::LocalFolders::new(&dir.join("volumes")).faults(&dir.join("pods"));
     let missing = volumes.iter().map(ToString::to_string).chain(folders.iter().map(ToString::to_string));
-    split.into_iter().chain(missing).collect()
+    cluster_conflict.into_iter().chain(missing).collect()
 }
 
 /// Returns host problems that need no agent to detect: a full disk or conntrack table, and missing cgroup controllers.
@@ -90,8 +90,8 @@ fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let number = |name: &str| text(&format!("/proc/sys/net/{name}")).trim().parse().unwrap_or(0);
     let ips: Vec<_> = pods.iter().flat_map(|pod| &pod.ips).collect();
-    let switches = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
-    let off = switches.filter(|(name, is_ipv4)| ips.iter().any(|ip| ip.is_ipv4() == *is_ipv4) && number(name) == 0);
+    let sysctls = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
+    let disabled = sysctls.filter(|(name, is_ipv4)| ips.iter().any(|ip| ip.is_ipv4() == *is_ipv4) && number(name) == 0);
 
     let disk = nix::sys::statvfs::statvfs(dir).ok();
     let hierarchies =
@@ -105,7 +105,7 @@ fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
         }),
         files: disk.map_or((0, 0), |disk| (disk.files().saturating_sub(disk.files_free()), disk.files())),
         controllers: text("/sys/fs/cgroup/cgroup.controllers") + &hierarchies,
-        unforwarded: off.map(|(name, _)| name).collect(),
+        disabled_sysctls: disabled.map(|(name, _)| name).collect(),
     }
 }
 
@@ -120,23 +120,23 @@ fn faults(readings: &HostReadings) -> Vec<String> {
         (readings.files, "the data directory's inode table", "remove small files, or pods will be evicted"),
     ];
 
-    let full = usages.into_iter().filter_map(|((used, total), resource, advice)| {
+    let nearly_full = usages.into_iter().filter_map(|((used, total), resource, advice)| {
         let percent = used.saturating_mul(100).checked_div(total).filter(|percent| *percent >= 90)?;
         Some(format!("{resource} is {percent} % full: {advice}"))
     });
-    let absent = ["cpu", "memory", "pids"]
+    let missing_controllers = ["cpu", "memory", "pids"]
         .into_iter()
         .filter(|name| !readings.controllers.split([' ', ',', '\n']).any(|controller| controller == *name));
-    let absent = absent.map(|name| {
+    let missing_controllers = missing_controllers.map(|name| {
         format!(
             "the {name} cgroup controller is missing, so its limits are not enforced: boot with cgroup_enable={name}"
         )
     });
-    let off = readings.unforwarded.iter().map(|name| {
+    let disabled_forwarding = readings.disabled_sysctls.iter().map(|name| {
         format!("net/{name} is 0 although the agent keeps setting it, so pods have no connectivity: find the program that resets it")
     });
 
-    full.chain(absent).chain(off).collect()
+    nearly_full.chain(missing_controllers).chain(disabled_forwarding).collect()
 }
 
 #[cfg(test)]
@@ -160,6 +160,6 @@ mod tests {
             HostReadings { controllers: "cpuset memory pids".into(), ..well() },
             "the cpu cgroup controller is missing",
         );
-        check(HostReadings { unforwarded: vec!["ipv4/ip_forward"], ..well() }, "net/ipv4/ip_forward");
+        check(HostReadings { disabled_sysctls: vec!["ipv4/ip_forward"], ..well() }, "net/ipv4/ip_forward");
     }
 }

@@ -118,10 +118,10 @@ async fn folder_states(
     };
 
     // A folder on a hung disk then holds one thread.
-    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let turn = TURN.lock().await;
+    static INSPECTION_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let guard = INSPECTION_LOCK.lock().await;
     let states = on_thread(move || {
-        let _turn = turn;
+        let _guard = guard;
         Ok(folders.iter().map(state).collect())
     });
     states.await.map(Json)
@@ -154,7 +154,7 @@ impl Volumes {
         let guard = self.abandoned.clone().drop_guard();
 
         Body::from_stream(ReaderStream::with_capacity(output, PIPE_BYTES).inspect(move |_| {
-            let _held = &guard;
+            let _guard = &guard;
         }))
     }
 
@@ -196,15 +196,16 @@ impl Volumes {
         is_idle: bool,
         read: impl FnOnce(&dyn Fn() -> io::Result<Pass>, bool) -> io::Result<T>,
     ) -> io::Result<T> {
-        let failed = |error: anyhow::Error| io::Error::other(format!("{error:#}; see `skiff storage status`"));
-        let take = || self.replicated.snapshot(image, claim, is_idle);
-        let (moment, problems) = backup_pause::between_hooks(&self.runtime, &self.pods, claim, &self.abandoned, take);
+        let storage_error = |error: anyhow::Error| io::Error::other(format!("{error:#}; see `skiff storage status`"));
+        let take_snapshot = || self.replicated.snapshot(image, claim, is_idle);
+        let (snapshot, problems) =
+            backup_pause::between_hooks(&self.runtime, &self.pods, claim, &self.abandoned, take_snapshot);
         self.check()()?;
         let is_consistent = self.report(claim, &problems);
 
-        let moment = moment.map_err(failed)?;
-        let root = self.replicated.open(&moment).map_err(failed)?;
-        read(&|| Pass::list(&root, moment.settled_before, self.check()), is_consistent)
+        let snapshot = snapshot.map_err(storage_error)?;
+        let root = self.replicated.open(&snapshot).map_err(storage_error)?;
+        read(&|| Pass::list(&root, snapshot.settled_before, self.check()), is_consistent)
     }
 
     /// Copies a single file during the pause. `read` gets a function that lists the copy, and whether it is consistent.
@@ -221,7 +222,7 @@ impl Volumes {
         let copied = copy.fill(path, spare_bytes);
         let is_consistent = resume();
 
-        // Each copy may get the inode of the last, so its change time must prove nothing.
+        // A copy may reuse the previous copy's inode, so its change time must not be trusted.
         copied.and_then(|()| read(&|| Pass::list(&copy.0, SystemTime::UNIX_EPOCH, self.check()), is_consistent))
     }
 
@@ -237,7 +238,7 @@ impl Volumes {
         problems.is_empty()
     }
 
-    /// Returns whether the copy is of one moment.
+    /// Writes the volume's archive. Returns whether it is a consistent point-in-time copy.
     fn pack(&self, directory: &str, claim: Key, output: &mut dyn Write) -> io::Result<bool> {
         let (volume, pause) = self.open(directory, claim)?;
         if volume.is_file() {

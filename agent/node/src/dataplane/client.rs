@@ -36,9 +36,11 @@ impl Client {
         let program = tokio::task::spawn_blocking(move || runtime.program_copy()).await??;
         let _ = std::fs::remove_file(dir.join(protocol::LOG_FILE));
         let (stream, child_end) = UnixStream::pair()?;
+
         let mut command = tokio::process::Command::new(program);
         command.arg0(protocol::PROGRAM).arg(std::path::absolute(dir)?).env(protocol::CONFIG_VARIABLE, config);
         command.current_dir("/").stdin(OwnedFd::from(child_end.into_std()?)).stdout(Stdio::null());
+
         let mut child = command.spawn().context("starting it")?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
         tokio::spawn(async move { child.wait().await });
@@ -52,7 +54,7 @@ impl Client {
         tables: Option<Arc<Tables>>,
         rules_failing_seconds: u32,
     ) -> anyhow::Result<(Status, bool)> {
-        let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now)).unwrap_or_default();
+        let update = tables.as_ref().map(|current| Update::between(self.sent.as_deref(), current)).unwrap_or_default();
         let update = Update { rules_failing_seconds, ..update };
         self.sent = tables;
 

@@ -20,8 +20,8 @@ const DNS_PORT: u16 = 53;
 const FALLBACK_PORT: u16 = 54;
 /// A process that has just exited may hold port 53 a moment longer, so the port is tried this often before the
 /// fallback.
-const ATTEMPTS: u32 = 10;
-const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
+const BIND_ATTEMPTS: u32 = 10;
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub struct Dns {
     pub server: Server,
@@ -95,12 +95,12 @@ async fn open(ip: IpAddr, sockets: &Sockets) -> io::Result<(UdpSocket, TcpListen
     }
 
     let bind = |address| io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?));
-    for _ in 0..ATTEMPTS {
+    for _ in 0..BIND_ATTEMPTS {
         match bind(standard) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             bound => return bound,
         }
-        tokio::time::sleep(ATTEMPT_EVERY).await;
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
     bind(fallback)
 }

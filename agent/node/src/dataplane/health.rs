@@ -56,9 +56,10 @@ impl HealthCheckServers {
         HealthCheckServers { sockets, open: BTreeMap::new(), node, _serving_node: serving }
     }
 
-    pub fn update(&mut self, wanted: &DesiredHealthChecks) {
-        self.open.retain(|(service, port), _| wanted.get(service).is_some_and(|(wanted, _)| wanted == port));
-        for (service, &(port, count)) in wanted {
+    pub fn update(&mut self, desired: &DesiredHealthChecks) {
+        self.open
+            .retain(|(service, port), _| desired.get(service).is_some_and(|(desired_port, _)| desired_port == port));
+        for (service, &(port, count)) in desired {
             let open = || {
                 let (ready, counts) = watch::channel(count);
                 let serving = Tasks::new(()).about(format!("{}/{}", service.0, service.1));
@@ -81,9 +82,10 @@ async fn serve_node(sockets: Sockets, port: u16, health: watch::Receiver<NodeHea
         json_response(status).body(body.to_string().into())
     });
 
-    let mut logged = None;
+    let mut last_error_kind = None;
     while let Err(error) = serve(&sockets, port, &respond).await {
-        if logged.replace(error.kind()) != Some(error.kind()) {
+        if last_error_kind != Some(error.kind()) {
+            last_error_kind = Some(error.kind());
             tracing::warn!("cannot serve /healthz on port {port}: {error}; free the port or set --proxy-health-port");
         }
         tokio::time::sleep(BIND_RETRY_DELAY).await;
@@ -111,14 +113,16 @@ async fn accept(listener: TcpListener, respond: &Handler) -> std::io::Result<()>
 
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let (stream, from) = listener.accept().await?;
-        let Some(share) = limiter.try_acquire(source_of(from.ip())) else { continue };
+        let Some(source_permit) = limiter.try_acquire(source_of(from.ip())) else { continue };
 
         let stream = TokioIo::new(stream);
         let respond = respond.clone();
         let handler = service_fn(move |request: Request<_>| std::future::ready(respond(request.uri().path())));
         let connection = hyper::server::conn::http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         // Detached, so that closing the port drops no request in flight.
-        tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot, share)) });
+        tokio::spawn(
+            async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot, source_permit)) },
+        );
     }
     Ok(())
 }

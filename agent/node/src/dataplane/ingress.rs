@@ -15,41 +15,47 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Updates `table` from `before` to `now`; `services` are those that changed. A node without Ingress ports receives no
-/// certificates, and its table is empty.
-pub fn update_table(table: &mut Table, before: &Tables, now: &Tables, services: &BTreeSet<Key>, node: &str) {
-    if !serves(now, node) {
+/// Updates `table` from `previous` to `current`; `services` are those that changed. A node without Ingress ports
+/// receives no certificates, and its table is empty.
+pub fn update_table(table: &mut Table, previous: &Tables, current: &Tables, services: &BTreeSet<Key>, node: &str) {
+    if !serves_ingress(current, node) {
         *table = Table::default();
         return;
     }
-    let is_rerouted = before.ingresses != now.ingresses || before.routing != now.routing || !serves(before, node);
-    if is_rerouted {
-        table.routes =
-            Arc::new(Routes::new(now.ingresses.values().map(Arc::as_ref), now.routing.values().map(Arc::as_ref)));
+
+    let have_routes_changed = previous.ingresses != current.ingresses
+        || previous.routing != current.routing
+        || !serves_ingress(previous, node);
+    if have_routes_changed {
+        table.routes = Arc::new(Routes::new(
+            current.ingresses.values().map(Arc::as_ref),
+            current.routing.values().map(Arc::as_ref),
+        ));
         table.prune_backends();
     }
-    if is_rerouted || before.desired.secrets.differences(&now.desired.secrets).next().is_some() {
-        let secret = |namespace: &str, name: &str| pair(now.desired.secrets.get(&(namespace.into(), name.into()))?);
+
+    if have_routes_changed || previous.desired.secrets.differences(&current.desired.secrets).next().is_some() {
+        let secret = |namespace: &str, name: &str| pair(current.desired.secrets.get(&(namespace.into(), name.into()))?);
         table.certificates = Arc::new(table.certificates.next(&table.routes, secret));
-        table.load_passwords(|namespace, name| Some(now.desired.secrets.get(&(namespace.into(), name.into()))?));
+        table.load_passwords(|namespace, name| Some(current.desired.secrets.get(&(namespace.into(), name.into()))?));
     }
 
     // With policies, any Service or node can change where an address leads.
-    let is_refiltered = before.isolation != now.isolation
-        || (!now.isolation.is_empty() && (!services.is_empty() || before.nodes != now.nodes));
-    let destinations = Arc::new(Destinations::new(now, node));
-    if is_rerouted || is_refiltered {
+    let has_filter_changed = previous.isolation != current.isolation
+        || (!current.isolation.is_empty() && (!services.is_empty() || previous.nodes != current.nodes));
+    let destinations = Arc::new(Destinations::new(current, node));
+    if have_routes_changed || has_filter_changed {
         table.auth_filter = Some(destinations.clone());
     }
 
     let routes = table.routes.clone();
     for target in routes.targets() {
         let service = (target.namespace.clone(), target.service.clone());
-        if is_rerouted || is_refiltered || services.contains(&service) {
-            let mut backend = backend(target, &service, now);
+        if have_routes_changed || has_filter_changed || services.contains(&service) {
+            let mut backend = backend(target, &service, current);
             if let Some(backend) = &mut backend
                 && let Some((endpoint, reason)) = remove_blocked(backend, target, &destinations)
-                && (services.contains(&service) || table.backend(target).is_none_or(|known| **known != *backend))
+                && (services.contains(&service) || table.backend(target).is_none_or(|existing| **existing != *backend))
             {
                 tracing::warn!(service = %target, %endpoint, "the proxy sends no requests to this endpoint: {reason}");
             }
@@ -73,7 +79,7 @@ fn remove_blocked(
     blocked
 }
 
-fn serves(tables: &Tables, node: &str) -> bool {
+fn serves_ingress(tables: &Tables, node: &str) -> bool {
     let node = tables.nodes.get(&(String::new(), node.to_owned()));
     node.is_some_and(|node| !ingress::ports(node).is_empty())
 }
@@ -83,17 +89,17 @@ pub fn pair(secret: &Secret) -> Option<PemKeyPair> {
     Some(PemKeyPair { certificate: part("tls.crt")?, key: part("tls.key")? })
 }
 
-fn backend(target: &Target, service: &Key, now: &Tables) -> Option<Backend> {
-    let port = port(now.desired.services.get(service)?, &target.port)?;
-    let endpoints = rules::endpoints(port, &now.slices_of(service));
+fn backend(target: &Target, service: &Key, current: &Tables) -> Option<Backend> {
+    let port = port(current.desired.services.get(service)?, &target.port)?;
+    let endpoints = rules::endpoints(port, &current.slices_of(service));
     let endpoints = endpoints.into_iter().map(|endpoint| SocketAddr::from((endpoint.ip, endpoint.port))).collect();
     Some(Backend { endpoints, protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()) })
 }
 
-fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
-    let protocol = if matches!(wanted, Port::Udp(_)) { "UDP" } else { "TCP" };
+fn port<'s>(service: &'s Service, reference: &Port) -> Option<&'s ServicePort> {
+    let protocol = if matches!(reference, Port::Udp(_)) { "UDP" } else { "TCP" };
     let ports = service.spec.as_ref()?.ports.iter().flatten();
-    ports.filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol).find(|port| match wanted {
+    ports.filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol).find(|port| match reference {
         Port::Number(number) | Port::Udp(number) => port.port == i32::from(*number),
         Port::Name(name) => port.name.as_ref() == Some(name),
     })

@@ -42,7 +42,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// The agent requests the status this often, and sooner after a change, because ports open asynchronously.
-const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_AFTER_CHANGE: Duration = Duration::from_millis(50);
 /// While the proxy serves requests, its counts are read for each heartbeat.
 const POLL_UNDER_TRAFFIC: Duration = Duration::from_millis(250);
@@ -59,17 +59,23 @@ pub struct DataPlane(Arc<Inner>);
 struct Inner {
     link: Link,
     runtime: skiff_runtime::Runtime,
-    started: Instant,
+    started_at: Instant,
     /// The [`Config`] as JSON.
     config: String,
-    /// A sequence number and the state to serve, which is `None` until a server has sent it.
-    wanted: watch::Sender<(u64, Option<Arc<Tables>>)>,
+    desired: watch::Sender<DesiredState>,
     /// No request is routed by a state older than this sequence number.
     applied: watch::Sender<u64>,
     /// None while no process is running.
     status: watch::Sender<Option<Status>>,
     /// None while the Service rules are current.
     rules_failing_since: watch::Sender<Option<Instant>>,
+}
+
+#[derive(Clone, Default)]
+struct DesiredState {
+    sequence: u64,
+    /// The state to serve, which is `None` until a server has sent it.
+    tables: Option<Arc<Tables>>,
 }
 
 impl DataPlane {
@@ -96,9 +102,9 @@ impl DataPlane {
         Ok(DataPlane(Arc::new(Inner {
             link: link.clone(),
             runtime: runtime.clone(),
-            started: Instant::now(),
+            started_at: Instant::now(),
             config: skiff_json::to_string(&config)?,
-            wanted: watch::Sender::default(),
+            desired: watch::Sender::default(),
             applied: watch::Sender::default(),
             status: watch::Sender::default(),
             rules_failing_since: watch::Sender::default(),
@@ -129,7 +135,9 @@ impl DataPlane {
     }
 
     pub(super) fn publish(&self, tables: Arc<Tables>) {
-        self.0.wanted.send_modify(|wanted| *wanted = (wanted.0 + 1, Some(tables)));
+        self.0
+            .desired
+            .send_modify(|desired| *desired = DesiredState { sequence: desired.sequence + 1, tables: Some(tables) });
     }
 
     /// Records an attempt to apply the Service rules, for the health checks of load balancers.
@@ -141,7 +149,7 @@ impl DataPlane {
 
     /// Waits until all published state applies to new requests.
     pub(super) async fn caught_up(&self) {
-        let sequence = self.0.wanted.borrow().0;
+        let sequence = self.0.desired.borrow().sequence;
         drop(self.0.applied.subscribe().wait_for(|applied| *applied >= sequence).await);
     }
 
@@ -154,7 +162,7 @@ impl DataPlane {
 
     /// HTTP responses of the current process, by the first digit of their status code.
     async fn responses(&self) -> [u64; 6] {
-        self.0.wanted.send_modify(|wanted| wanted.0 += 1);
+        self.0.desired.send_modify(|desired| desired.sequence += 1);
         let _ = timeout(WAIT_MAX, self.caught_up()).await;
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
     }
@@ -173,7 +181,7 @@ impl DataPlane {
 
     /// Returns what is missing until a process of this binary serves the cluster's state.
     pub(super) fn startup_problem(&self) -> Option<&'static str> {
-        if self.0.wanted.borrow().1.is_none() {
+        if self.0.desired.borrow().tables.is_none() {
             return Some("its agent has not received the cluster's state");
         }
         let is_current = self.0.status.borrow().as_ref().is_some_and(|status| status.config == self.0.config);
@@ -182,9 +190,9 @@ impl DataPlane {
 
     /// Returns cluster DNS problems: failing upstream resolvers, or no listener.
     pub(super) fn dns_problems(&self) -> Vec<String> {
-        let absent =
+        let not_running =
             || vec!["the data plane process, which serves cluster DNS, is not running (see the agent's log)".into()];
-        self.0.status.borrow().as_ref().map_or_else(absent, |status| status.dns_problems.clone())
+        self.0.status.borrow().as_ref().map_or_else(not_running, |status| status.dns_problems.clone())
     }
 }
 
@@ -192,24 +200,24 @@ impl Inner {
     /// Syncs state to a process until it fails.
     async fn drive(&self) -> anyhow::Result<std::convert::Infallible> {
         let dir = self.link.dir();
-        let mut wanted = self.wanted.subscribe();
+        let mut desired = self.desired.subscribe();
         let mut client = match Client::adopt(dir).await {
             Ok(client) => client,
             Err(_) => {
                 // No process routes by an older state, so pod deletions need not wait for one.
-                self.applied.send_replace(wanted.borrow().0);
+                self.applied.send_replace(desired.borrow().sequence);
                 Client::spawn(self.runtime.clone(), dir, &self.config).await?
             }
         };
 
         loop {
-            let (sequence, tables) = wanted.borrow_and_update().clone();
+            let DesiredState { sequence, tables } = desired.borrow_and_update().clone();
             let has_state = tables.is_some();
             let failing_seconds = self.rules_failing_since.borrow().map_or(0, |since| since.elapsed().as_secs() as u32);
             let (status, has_changed) = client.sync(tables, failing_seconds).await?;
 
             let is_outdated = status.config != self.config;
-            let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_EVERY };
+            let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_INTERVAL };
             self.observe(status);
             self.applied.send_replace(sequence);
 
@@ -223,7 +231,7 @@ impl Inner {
             }
 
             tasks::report_success();
-            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { poll }, wanted.changed()).await;
+            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { poll }, desired.changed()).await;
         }
     }
 
@@ -231,7 +239,7 @@ impl Inner {
     fn report_responses(&self, Status { responses, .. }: &Status) -> bool {
         let total = responses.iter().sum();
         let errors = [0, 5].iter().filter_map(|class| responses.get(*class)).sum();
-        self.link.report_responses(Responses { at_ms: self.started.elapsed().as_millis() as u64, total, errors })
+        self.link.report_responses(Responses { at_ms: self.started_at.elapsed().as_millis() as u64, total, errors })
     }
 
     fn observe(&self, status: Status) {
@@ -243,7 +251,7 @@ impl Inner {
         });
 
         // A new process reports before its ports are open. That must not remove this node's address from the Ingresses.
-        let is_new = self.status.borrow().as_ref().is_none_or(|before| before.config != status.config);
+        let is_new = self.status.borrow().as_ref().is_none_or(|previous| previous.config != status.config);
         if condition.is_some() || !is_new {
             self.link.change_state(|state| state.ingress = condition);
         }

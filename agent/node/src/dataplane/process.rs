@@ -27,7 +27,7 @@ use tokio::time::timeout;
 /// How long a replaced process keeps serving open connections, such as downloads and WebSockets.
 const DRAIN_AFTER_HANDOVER: Duration = Duration::from_secs(3600);
 const DRAIN_AFTER_SIGNAL: Duration = Duration::from_secs(1);
-const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for each exchange with the predecessor. Shorter than the agent's timeout for this process.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -62,8 +62,8 @@ pub fn maybe_run() {
 /// Leaves the agent's session and cgroup. Returns the configuration and the connection to the agent, which arrives as
 /// stdin.
 fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)> {
-    let text = std::env::var(protocol::CONFIG_VARIABLE).context("only an agent starts this process")?;
-    let config: Config = skiff_json::from_str(&text).context("reading the configuration")?;
+    let config_json = std::env::var(protocol::CONFIG_VARIABLE).context("only an agent starts this process")?;
+    let config: Config = skiff_json::from_str(&config_json).context("reading the configuration")?;
 
     nix::unistd::setsid().context("starting a session")?;
     nix::sys::prctl::set_name(c"skiff-dataplane")?;
@@ -79,19 +79,19 @@ fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)
     let agent = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     agent.set_nonblocking(true)?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    Ok(((config, text), agent))
+    Ok(((config, config_json), agent))
 }
 
 async fn run(
     dir: PathBuf,
-    (config, text): (Config, String),
+    (config, config_json): (Config, String),
     agent: std::os::unix::net::UnixStream,
 ) -> anyhow::Result<()> {
     let mut agent = UnixStream::from_std(agent)?;
-    let first: Update = protocol::read(&mut agent).await.context("reading the agent's first update")?;
-    let mut served = DataPlaneState::new(config.node.clone(), &config.cluster_domain, config.dns_ip);
-    if first.is_snapshot {
-        served.apply(&first);
+    let first_update: Update = protocol::read(&mut agent).await.context("reading the agent's first update")?;
+    let mut state = DataPlaneState::new(config.node.clone(), &config.cluster_domain, config.dns_ip);
+    if first_update.is_snapshot {
+        state.apply(&first_update);
     }
 
     // One takeover at a time: an agent that crashed may have left another process that is still starting.
@@ -101,27 +101,31 @@ async fn run(
     let mut predecessor = protocol::connect(&dir).await.ok();
     let mut inherited = Vec::new();
     if let Some(predecessor) = &mut predecessor {
-        anyhow::ensure!(first.is_snapshot, "another one is running, and this one has no state to replace it with");
+        anyhow::ensure!(
+            first_update.is_snapshot,
+            "another one is running, and this one has no state to replace it with"
+        );
         let received = timeout(PREDECESSOR_TIMEOUT, receive_sockets(predecessor)).await;
         inherited = received.map_err(io::Error::from).flatten().context("taking over the listening sockets")?;
     }
 
-    let services = Services::start(config, Sockets::inherit(inherited), served).await;
+    let services = Services::start(config, Sockets::inherit(inherited), state).await;
     let (forward, updates) = mpsc::unbounded_channel();
     match predecessor {
         Some(mut predecessor) => {
             let _ = predecessor.write_u8(protocol::DRAIN).await;
-            let _ = forward.send(first);
+            let _ = forward.send(first_update);
             spawn_connection("predecessor", feed_predecessor(predecessor, updates));
         }
-        None => drop((updates, first)),
+        None => drop((updates, first_update)),
     }
 
     let listener = protocol::listen(&dir).context("listening on dataplane.sock")?;
     drop(lock);
 
-    let status = services.status(text.clone());
-    let shared = Arc::new(Shared { config: text, services: Mutex::new(services), forward, replaced: Notify::new() });
+    let status = services.status(config_json.clone());
+    let shared =
+        Arc::new(Shared { config: config_json, services: Mutex::new(services), forward, replaced: Notify::new() });
     // If the agent has already exited, the next one adopts this process.
     let _ = protocol::write(&mut agent, &status).await;
 
@@ -129,14 +133,14 @@ async fn run(
     tasks.spawn("dns-setup", maintain);
     tasks.with(dir.clone()).spawn("virtual-ip", super::virtual_ip::run);
     tasks.with(dir.clone()).spawn("ceph-leases", skiff_ceph::leases::extend);
-    let grace = serve(&dir, &shared, listener, agent).await?;
+    let drain_timeout = serve(&dir, &shared, listener, agent).await?;
     tasks.shutdown().await;
 
     log_to_file(&dir);
     let drained = shared.services.lock().await.drain();
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        _ = timeout(grace, drained) => {}
+        _ = timeout(drain_timeout, drained) => {}
         _ = terminate.recv() => {}
     }
     Ok(())
@@ -144,7 +148,7 @@ async fn run(
 
 async fn maintain(shared: Arc<Shared>) -> TaskResult {
     loop {
-        tokio::time::sleep(MAINTAIN_EVERY).await;
+        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
         tasks::report(shared.services.lock().await.maintain().await);
     }
 }

@@ -94,25 +94,25 @@ pub struct Status {
 }
 
 impl Update {
-    /// The changes from `before` to `now` that concern DNS and Ingress; a snapshot without `before`.
-    pub fn between(before: Option<&Tables>, now: &Tables) -> Update {
-        let mut update = Update { is_snapshot: before.is_none(), ..Update::default() };
+    /// The changes from `previous` to `current` that concern DNS and Ingress; a snapshot without `previous`.
+    pub fn between(previous: Option<&Tables>, current: &Tables) -> Update {
+        let mut update = Update { is_snapshot: previous.is_none(), ..Update::default() };
         let empty = Tables::default();
-        let before = before.unwrap_or(&empty);
+        let previous = previous.unwrap_or(&empty);
 
-        update.add("services", (&before.desired.services, &now.desired.services));
-        update.add("endpointslices", (&before.slices, &now.slices));
-        update.add("ingresses", (&before.ingresses, &now.ingresses));
-        update.add(skiff_routing::RESOURCE, (&before.routing, &now.routing));
-        update.add(skiff_routing::isolation::RESOURCE, (&before.isolation, &now.isolation));
-        update.add("nodes", (&before.nodes, &now.nodes));
-        update.add("secrets", (&before.proxy_secrets, &now.proxy_secrets));
+        update.add("services", (&previous.desired.services, &current.desired.services));
+        update.add("endpointslices", (&previous.slices, &current.slices));
+        update.add("ingresses", (&previous.ingresses, &current.ingresses));
+        update.add(skiff_routing::RESOURCE, (&previous.routing, &current.routing));
+        update.add(skiff_routing::isolation::RESOURCE, (&previous.isolation, &current.isolation));
+        update.add("nodes", (&previous.nodes, &current.nodes));
+        update.add("secrets", (&previous.proxy_secrets, &current.proxy_secrets));
         update
     }
 
-    fn add<T: Serialize>(&mut self, resource: &str, (before, now): (&ObjectMap<T>, &ObjectMap<T>)) {
-        for (key, _, is) in before.differences(now) {
-            let json = is.and_then(|object| skiff_json::to_vec(&**object).ok()).unwrap_or_default().into();
+    fn add<T: Serialize>(&mut self, resource: &str, (previous, current): (&ObjectMap<T>, &ObjectMap<T>)) {
+        for (key, _, object) in previous.differences(current) {
+            let json = object.and_then(|object| skiff_json::to_vec(&**object).ok()).unwrap_or_default().into();
             let (namespace, name) = key.clone();
             self.objects.push(Object { resource: resource.into(), namespace, name, json, ..Object::default() });
         }

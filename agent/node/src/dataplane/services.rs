@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub struct Services {
     config: Config,
     pub sockets: Sockets,
-    served: DataPlaneState,
+    state: DataPlaneState,
     zone: watch::Sender<Arc<Zone>>,
     table: watch::Sender<Arc<Table>>,
     /// The error while DNS cannot listen.
@@ -28,44 +28,44 @@ pub struct Services {
 }
 
 impl Services {
-    /// Starts serving `served`, reusing inherited sockets where they match.
-    pub async fn start(config: Config, sockets: Sockets, served: DataPlaneState) -> Services {
-        let relays: Vec<Cidr> = config.proxy_protocol_from.iter().flat_map(|range| range.parse()).collect();
-        let relays = Arc::new(move |from| relays.iter().any(|range| range.contains(from)));
+    /// Starts serving `state`, reusing inherited sockets where they match.
+    pub async fn start(config: Config, sockets: Sockets, state: DataPlaneState) -> Services {
+        let trusted_proxies: Vec<Cidr> = config.proxy_protocol_from.iter().flat_map(|range| range.parse()).collect();
+        let trusted_proxies = Arc::new(move |from| trusted_proxies.iter().any(|range| range.contains(from)));
         let ports = Ports { http: config.http_port, https: config.https_port };
 
-        let zone = watch::Sender::new(Arc::new(served.zone.clone()));
+        let zone = watch::Sender::new(Arc::new(state.zone.clone()));
         let table = watch::Sender::default();
-        publish_table(&table, &served.ingress);
+        publish_table(&table, &state.ingress);
         let proxy = skiff_ingress::Server::start_on(
             sockets.clone(),
             ports,
             config.ingress.limits(),
-            relays,
+            trusted_proxies,
             config.ingress.headers(),
             table.subscribe(),
         );
 
-        let mut checks = HealthCheckServers::new(sockets.clone(), config.health_port, served.is_node_eligible());
-        checks.update(&served.health);
+        let mut checks = HealthCheckServers::new(sockets.clone(), config.health_port, state.is_node_eligible());
+        checks.update(&state.health);
 
         let proxy = Arc::new(proxy);
         let checks = Some(checks);
         let listening = ListenerStatus::default();
         let dns = Err(String::new());
-        let mut services = Services { config, sockets, served, zone, table, dns, proxy, listening, checks };
+        let mut services = Services { config, sockets, state, zone, table, dns, proxy, listening, checks };
         services.start_dns().await;
         services
     }
 
     /// Applies an update to new requests.
     pub fn apply(&mut self, update: &Update) {
-        self.served.apply(update);
-        self.zone.send_replace(Arc::new(self.served.zone.clone()));
-        publish_table(&self.table, &self.served.ingress);
+        self.state.apply(update);
+        self.zone.send_replace(Arc::new(self.state.zone.clone()));
+        publish_table(&self.table, &self.state.ingress);
         if let Some(checks) = &mut self.checks {
-            checks.update(&self.served.health);
-            checks.node.send_modify(|node| node.is_eligible = self.served.is_node_eligible());
+            checks.update(&self.state.health);
+            checks.node.send_modify(|node| node.is_eligible = self.state.is_node_eligible());
         }
     }
 
@@ -97,14 +97,14 @@ impl Services {
 
     /// A taken port fails no task, because the node's `IngressReady` condition reports it.
     fn log_port_conflicts(&mut self) {
-        let now = self.proxy.listening().borrow().clone();
-        for error in now.errors.iter().filter(|error| !self.listening.errors.contains(error)) {
+        let status = self.proxy.listening().borrow().clone();
+        for error in status.errors.iter().filter(|error| !self.listening.errors.contains(error)) {
             tracing::warn!("cannot serve Ingresses, retrying: {error}");
         }
-        for error in now.gateway_errors.iter().filter(|error| !self.listening.gateway_errors.contains(error)) {
+        for error in status.gateway_errors.iter().filter(|error| !self.listening.gateway_errors.contains(error)) {
             tracing::warn!("cannot serve a Gateway, retrying: {error}");
         }
-        self.listening = now;
+        self.listening = status;
     }
 
     pub fn status(&self, config: String) -> Status {
@@ -141,7 +141,7 @@ impl Services {
 
         let dns = std::mem::replace(&mut self.dns, Err("cluster DNS is stopping".into()));
         let proxy = self.proxy.clone();
-        let has_checks = !self.served.health.is_empty();
+        let has_checks = !self.state.health.is_empty();
         async move {
             let dns = futures_util::future::OptionFuture::from(dns.ok().map(Dns::drain));
             let checks =
@@ -151,16 +151,16 @@ impl Services {
     }
 }
 
-fn publish_table(to: &watch::Sender<Arc<Table>>, table: &Table) {
-    to.send_if_modified(|before| {
-        let has_changed = **before != *table;
+fn publish_table(sender: &watch::Sender<Arc<Table>>, table: &Table) {
+    sender.send_if_modified(|published| {
+        let has_changed = **published != *table;
         if has_changed {
             for (secret, reason) in &table.certificates.invalid {
-                if before.certificates.invalid.get(secret) != Some(reason) {
+                if published.certificates.invalid.get(secret) != Some(reason) {
                     tracing::warn!("the certificate in Secret {secret} is unusable: {reason}");
                 }
             }
-            *before = Arc::new(table.clone());
+            *published = Arc::new(table.clone());
         }
         has_changed
     });
@@ -168,7 +168,7 @@ fn publish_table(to: &watch::Sender<Arc<Table>>, table: &Table) {
 
 fn describe(listening: &ListenerStatus) -> String {
     let ports: Vec<_> = listening.ports.iter().map(ToString::to_string).collect();
-    let served = (!ports.is_empty()).then(|| format!("Ingresses are served on {}", ports.join(" and ")));
-    let refused = listening.errors.iter().chain(&listening.gateway_errors).cloned();
-    refused.chain(served).chain(listening.gateways.clauses()).collect::<Vec<_>>().join("; ")
+    let summary = (!ports.is_empty()).then(|| format!("Ingresses are served on {}", ports.join(" and ")));
+    let errors = listening.errors.iter().chain(&listening.gateway_errors).cloned();
+    errors.chain(summary).chain(listening.gateways.clauses()).collect::<Vec<_>>().join("; ")
 }

@@ -12,7 +12,7 @@ use skiff_pods::Key;
 use std::net::IpAddr;
 
 pub struct DataPlaneState {
-    here: rules::LocalNode,
+    local_node: rules::LocalNode,
     tables: Tables,
     pub zone: Zone,
     pub ingress: Table,
@@ -23,9 +23,9 @@ impl DataPlaneState {
     pub fn new(node: String, cluster_domain: &str, dns_ip: IpAddr) -> DataPlaneState {
         let mut zone = Zone::new(cluster_domain, Some(dns_ip));
         zone.is_loading = true;
-        let here = rules::LocalNode { node, zone: None };
+        let local_node = rules::LocalNode { node, zone: None };
         DataPlaneState {
-            here,
+            local_node,
             tables: Tables::default(),
             zone,
             ingress: Table::default(),
@@ -34,18 +34,18 @@ impl DataPlaneState {
     }
 
     pub fn apply(&mut self, update: &Update) {
-        let before = self.tables.clone();
+        let previous = self.tables.clone();
         self.tables.apply(&update.objects, 0, update.is_snapshot);
         self.zone.is_loading = false;
 
-        let services = before.services_changed(&self.tables);
+        let services = previous.services_changed(&self.tables);
         for key in &services {
             // A Service that triggers a bug must not affect the others.
             let _ = supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key));
         }
 
-        let _ = supervise::catch_panic("ingresses", &self.here.node, || {
-            ingress::update_table(&mut self.ingress, &before, &self.tables, &services, &self.here.node);
+        let _ = supervise::catch_panic("ingresses", &self.local_node.node, || {
+            ingress::update_table(&mut self.ingress, &previous, &self.tables, &services, &self.local_node.node);
         });
     }
 
@@ -53,14 +53,14 @@ impl DataPlaneState {
     pub fn is_node_eligible(&self) -> bool {
         self.tables
             .nodes
-            .get(&(String::new(), self.here.node.clone()))
+            .get(&(String::new(), self.local_node.node.clone()))
             .is_some_and(|node| node_health::is_eligible(node))
     }
 
     fn update_service(&mut self, key: &Key) {
         let service = self.tables.desired.services.get(key);
         let slices = self.tables.slices_of(key);
-        match service.and_then(|service| rules::health(service, &slices, &self.here)) {
+        match service.and_then(|service| rules::health(service, &slices, &self.local_node)) {
             Some(check) => self.health.insert(key.clone(), check),
             None => self.health.remove(key),
         };

@@ -35,13 +35,13 @@ pub async fn run(agent: &Agent) -> TaskResult {
 }
 
 /// A taint that was applied at the join and removed since is no difference: controllers remove startup taints.
-fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> Vec<String> {
+fn differences(node: &Value, flag_taints: &[String], labels: &[(String, String)]) -> Vec<String> {
     let name = meta::name(node);
-    let joined: Vec<_> = meta::annotation(node, JOIN_TAINTS).unwrap_or_default().split(',').collect();
+    let join_taints: Vec<_> = meta::annotation(node, JOIN_TAINTS).unwrap_or_default().split(',').collect();
     let actual: Vec<Taint> = skiff_json::from_value(node["spec"]["taints"].clone()).unwrap_or_default();
     let actual: Vec<_> = actual.iter().map(taints::format).collect();
 
-    let missing = wanted.iter().filter(|taint| !joined.contains(&taint.as_str()) && !actual.contains(taint));
+    let missing = flag_taints.iter().filter(|taint| !join_taints.contains(&taint.as_str()) && !actual.contains(taint));
     let missing = missing.map(|taint| {
         format!(
             "--node-taint {taint} is not applied: the node joined without it, or through an older server. \
@@ -49,7 +49,7 @@ fn differences(node: &Value, wanted: &[String], labels: &[(String, String)]) -> 
         )
     });
 
-    let dropped = actual.iter().filter(|taint| joined.contains(&taint.as_str()) && !wanted.contains(taint));
+    let dropped = actual.iter().filter(|taint| join_taints.contains(&taint.as_str()) && !flag_taints.contains(taint));
     let dropped = dropped.map(|taint| {
         format!("--node-taint {taint} was dropped, but the Node keeps it. Run `kubectl taint node {name} {taint}-`")
     });

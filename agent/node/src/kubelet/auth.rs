@@ -111,12 +111,12 @@ impl Authorizer {
     async fn review(&self, path: &str, spec: Value, verdict: &str) -> Result<Option<Value>, Rejection> {
         let key: [u8; 32] = Sha256::digest(spec.to_string()).into();
         let cache = || self.cache.lock();
-        let cached = cache().get(&key).filter(|(until, _)| *until > Instant::now()).cloned();
+        let cached = cache().get(&key).filter(|(expires_at, _)| *expires_at > Instant::now()).cloned();
         if let Some((_, status)) = cached {
             return Ok(Some(status).filter(|status| status[verdict] == true));
         }
 
-        let _turn = self.reviews.acquire().await;
+        let _permit = self.reviews.acquire().await;
         let mut review = request(&self.link, "POST", path, &json!({"spec": spec})).await.map_err(|reason| {
             tracing::debug!("cannot review a request to the kubelet API: {reason}");
             let message = "the node cannot check credentials, because no server responds";
@@ -127,7 +127,7 @@ impl Authorizer {
         let has_passed = status[verdict] == true;
         let now = Instant::now();
         let mut cache = cache();
-        cache.retain(|_, (until, _)| *until > now);
+        cache.retain(|_, (expires_at, _)| *expires_at > now);
         if cache.len() < CACHED_MAX {
             let ttl = if has_passed { PASSED_TTL } else { FAILED_TTL };
             cache.insert(key, (now + ttl, status.clone()));

@@ -10,18 +10,26 @@ use skiff_runtime::{DetailedStats, Stats};
 type Metric = (&'static str, &'static str, fn(&Stats, &DetailedStats) -> f64);
 
 const CONTAINER_METRICS: [Metric; 12] = [
-    ("container_cpu_usage_seconds_total", "CPU time used", |s, _| seconds(s.cpu_usage_us)),
-    ("container_cpu_cfs_periods_total", "Elapsed CFS enforcement periods", |_, d| d.periods as f64),
-    ("container_cpu_cfs_throttled_periods_total", "Throttled CFS periods", |_, d| d.throttled_periods as f64),
-    ("container_cpu_cfs_throttled_seconds_total", "Total time throttled, in seconds", |_, d| seconds(d.throttled_us)),
-    ("container_memory_usage_bytes", "Memory usage including page cache, in bytes", |s, _| s.memory_bytes as f64),
-    ("container_memory_working_set_bytes", "Working set, in bytes", |s, _| s.working_set_bytes as f64),
-    ("container_memory_rss", "Anonymous memory, in bytes", |_, d| d.rss_bytes as f64),
-    ("container_memory_cache", "Bytes of page cache", |_, d| d.cache_bytes as f64),
-    ("container_memory_swap", "Swapped-out memory, in bytes", |_, d| d.swap_bytes as f64),
-    ("container_spec_memory_limit_bytes", "Memory limit in bytes; 0 if unlimited", |_, d| d.memory_limit_bytes as f64),
-    ("container_oom_events_total", "Processes killed by the OOM killer", |_, d| d.oom_kills as f64),
-    ("container_threads", "Processes and threads", |s, _| s.pids as f64),
+    ("container_cpu_usage_seconds_total", "CPU time used", |stats, _| seconds(stats.cpu_usage_us)),
+    ("container_cpu_cfs_periods_total", "Elapsed CFS enforcement periods", |_, details| details.periods as f64),
+    ("container_cpu_cfs_throttled_periods_total", "Throttled CFS periods", |_, details| {
+        details.throttled_periods as f64
+    }),
+    ("container_cpu_cfs_throttled_seconds_total", "Total time throttled, in seconds", |_, details| {
+        seconds(details.throttled_us)
+    }),
+    ("container_memory_usage_bytes", "Memory usage including page cache, in bytes", |stats, _| {
+        stats.memory_bytes as f64
+    }),
+    ("container_memory_working_set_bytes", "Working set, in bytes", |stats, _| stats.working_set_bytes as f64),
+    ("container_memory_rss", "Anonymous memory, in bytes", |_, details| details.rss_bytes as f64),
+    ("container_memory_cache", "Bytes of page cache", |_, details| details.cache_bytes as f64),
+    ("container_memory_swap", "Swapped-out memory, in bytes", |_, details| details.swap_bytes as f64),
+    ("container_spec_memory_limit_bytes", "Memory limit in bytes; 0 if unlimited", |_, details| {
+        details.memory_limit_bytes as f64
+    }),
+    ("container_oom_events_total", "Processes killed by the OOM killer", |_, details| details.oom_kills as f64),
+    ("container_threads", "Processes and threads", |stats, _| stats.pids as f64),
 ];
 
 /// Network metrics with their columns in `/proc/PID/net/dev` (proc_net(5)).
@@ -66,8 +74,8 @@ pub fn gather(pods: &PodDirectory) -> String {
     let mut links = Vec::new();
     for ((namespace, name), pod) in &pods {
         let (Some(sandbox), Some(spec)) = (&pod.sandbox, &pod.object.spec) else { continue };
-        for (container, seen) in &pod.containers {
-            let Some(id) = &seen.running else { continue };
+        for (container, state) in &pod.containers {
+            let Some(id) = &state.running else { continue };
             let mut declared = spec.containers.iter().chain(spec.init_containers.iter().flatten());
             let declared = declared.find(|declared| declared.name == *container);
             let image = declared.and_then(|declared| declared.image.as_deref()).unwrap_or_default();
@@ -81,13 +89,13 @@ pub fn gather(pods: &PodDirectory) -> String {
             containers.push((self::labels(&labels), sandbox.container_stats(id), sandbox.container_details(id)));
         }
 
-        let helper = sandbox.helper_pid().ok().filter(|_| pod.own_network);
-        links.extend(helper.map(|pid| (namespace, name, read(&format!("/proc/{pid}/net/dev")))));
+        let helper_pid = sandbox.helper_pid().ok().filter(|_| pod.own_network);
+        links.extend(helper_pid.map(|pid| (namespace, name, read(&format!("/proc/{pid}/net/dev")))));
     }
 
-    let mut out = String::new();
+    let mut output = String::new();
     for (name, help, value) in CONTAINER_METRICS {
-        out += &family(
+        output += &family(
             name,
             help,
             containers.iter().map(|(labels, stats, details)| (labels.clone(), value(stats, details))),
@@ -99,7 +107,7 @@ pub fn gather(pods: &PodDirectory) -> String {
             let with_device = |number| [&labels[..], &[("device", device_path(number))]].concat();
             disk_counts(&details.io_stat, key).map(move |(number, count)| (with_device(number), count))
         });
-        out += &family(name, "Disk I/O of the container", series);
+        output += &family(name, "Disk I/O of the container", series);
     }
 
     for (name, column) in NETWORK_METRICS {
@@ -110,14 +118,14 @@ pub fn gather(pods: &PodDirectory) -> String {
                 (labels(&[("interface", link), ("namespace", namespace), ("pod", pod)]), count.unwrap_or_default())
             })
         });
-        out += &family(name, "Traffic on a network interface of the pod", series);
+        output += &family(name, "Traffic on a network interface of the pod", series);
     }
 
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let memory = Memory::read(&read("/proc/meminfo"));
-    out += &single("machine_cpu_cores", "Processors", cores as f64);
-    out += &single("machine_memory_bytes", "Memory", memory.capacity_bytes as f64);
-    out
+    output += &single("machine_cpu_cores", "Processors", cores as f64);
+    output += &single("machine_memory_bytes", "Memory", memory.capacity_bytes as f64);
+    output
 }
 
 #[cfg(test)]

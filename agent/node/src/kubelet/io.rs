@@ -45,10 +45,10 @@ pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
 
 /// Formats volume metrics for `/metrics`.
 pub fn metrics(volumes: &[VolumeStats]) -> String {
-    let of_claim =
+    let claim_labels =
         |stats: &VolumeStats| labels(&[("namespace", &stats.namespace), ("persistentvolumeclaim", &stats.claim)]);
     let families = VOLUME_METRICS.map(|(_, name, read_metric)| {
-        let series = volumes.iter().filter_map(|stats| Some((of_claim(stats), read_metric(stats)? as f64)));
+        let series = volumes.iter().filter_map(|stats| Some((claim_labels(stats), read_metric(stats)? as f64)));
         family(name, "Volume usage of a PVC, as its driver or file system reports it", series)
     });
     families.concat()
@@ -56,17 +56,17 @@ pub fn metrics(volumes: &[VolumeStats]) -> String {
 
 /// Adds network and disk usage to each pod of a summary.
 pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]) -> Value {
-    let node = summary["node"]["fs"].clone();
+    let node_fs = summary["node"]["fs"].clone();
     for entry in summary["pods"].as_array_mut().into_iter().flatten() {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|field| entry["podRef"][field].as_str().unwrap_or_default());
         let Some(pod) = pods.get(namespace, name).filter(|pod| pod.uid == uid) else { continue };
-        let helper = pod.sandbox.as_ref().filter(|_| pod.own_network).and_then(|sandbox| sandbox.helper_pid().ok());
-        if let Some(table) = helper.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()) {
+        let helper_pid = pod.sandbox.as_ref().filter(|_| pod.own_network).and_then(|sandbox| sandbox.helper_pid().ok());
+        if let Some(table) = helper_pid.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()) {
             entry["network"] = network(&table);
-            entry["network"]["time"] = node["time"].clone();
+            entry["network"]["time"] = node_fs["time"].clone();
         }
-        disks(entry, &pod, &node, volumes);
+        disks(entry, &pod, &node_fs, volumes);
     }
     summary
 }
@@ -75,7 +75,7 @@ pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]
 fn network(table: &str) -> Value {
     let links = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(name, _)| *name != "lo");
     let link = |(name, counts): (&str, &str)| {
-        let column = |at| counts.split_whitespace().nth(at)?.parse::<u64>().ok();
+        let column = |index| counts.split_whitespace().nth(index)?.parse::<u64>().ok();
         json!({"name": name, "rxBytes": column(0), "rxErrors": column(2), "txBytes": column(8), "txErrors": column(10)})
     };
     let interfaces: Vec<_> = links.map(link).collect();
@@ -84,40 +84,46 @@ fn network(table: &str) -> Value {
     primary
 }
 
-/// `node` holds the stats of the filesystem that stores the pod's files.
-fn disks(entry: &mut Value, pod: &PodSnapshot, node: &Value, volumes: &[VolumeStats]) {
+/// `node_fs` holds the stats of the filesystem that stores the pod's files.
+fn disks(entry: &mut Value, pod: &PodSnapshot, node_fs: &Value, volumes: &[VolumeStats]) {
     let Some(usage) = pod.disk_usage() else { return };
-    let share = |used: DiskUsage| {
-        let mut share = node.clone();
-        share["usedBytes"] = used.bytes.into();
-        share["inodesUsed"] = used.inodes.into();
-        share
+    let fs_stats = |used: DiskUsage| {
+        let mut stats = node_fs.clone();
+        stats["usedBytes"] = used.bytes.into();
+        stats["inodesUsed"] = used.inodes.into();
+        stats
     };
 
-    entry["ephemeral-storage"] = share(usage.total());
+    entry["ephemeral-storage"] = fs_stats(usage.total());
     for container in entry["containers"].as_array_mut().into_iter().flatten() {
         let name = container["name"].as_str().unwrap_or_default();
         let [layer_and_logs, logs] =
             [&usage.containers, &usage.logs].map(|by_container| by_container.get(name).copied().unwrap_or_default());
-        container["rootfs"] =
-            share(DiskUsage { bytes: layer_and_logs.bytes - logs.bytes, inodes: layer_and_logs.inodes - logs.inodes });
-        container["logs"] = share(logs);
+        container["rootfs"] = fs_stats(DiskUsage {
+            bytes: layer_and_logs.bytes - logs.bytes,
+            inodes: layer_and_logs.inodes - logs.inodes,
+        });
+        container["logs"] = fs_stats(logs);
     }
 
-    let claimed = |((namespace, claim), _): ((String, String), bool)| {
+    let claim_stats = |((namespace, claim), _): ((String, String), bool)| {
         let stats = volumes.iter().find(|stats| stats.namespace == namespace && stats.claim == claim)?;
-        let mut shown: Value =
+        let mut volume_entry: Value =
             VOLUME_METRICS.iter().filter_map(|(field, _, read_metric)| Some((*field, read_metric(stats)?))).collect();
-        shown["time"] = node["time"].clone();
-        shown["pvcRef"] = json!({"name": claim, "namespace": namespace});
-        Some(shown)
+        volume_entry["time"] = node_fs["time"].clone();
+        volume_entry["pvcRef"] = json!({"name": claim, "namespace": namespace});
+        Some(volume_entry)
     };
 
-    let shown = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
-        let mut shown =
-            usage.volumes.get(&volume.name).copied().map(share).or_else(|| claimed(claim_of(&pod.object, volume)?))?;
-        shown["name"] = volume.name.as_str().into();
-        Some(shown)
+    let entries = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
+        let mut volume_entry = usage
+            .volumes
+            .get(&volume.name)
+            .copied()
+            .map(fs_stats)
+            .or_else(|| claim_stats(claim_of(&pod.object, volume)?))?;
+        volume_entry["name"] = volume.name.as_str().into();
+        Some(volume_entry)
     });
-    entry["volume"] = shown.collect();
+    entry["volume"] = entries.collect();
 }

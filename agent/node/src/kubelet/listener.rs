@@ -28,7 +28,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
 const HEADER_BYTES_MAX: usize = 64 << 10;
 /// Interval of attempts to bind a taken port, and of checks of the certificate.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, usually caused by file descriptor exhaustion.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -99,7 +99,7 @@ impl Listener {
                 }
                 Err(_) => {}
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -117,7 +117,7 @@ impl Listener {
                     _ => metrics::SERVER_RENEW_ERRORS.add(&[], 1),
                 }
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -130,7 +130,11 @@ impl Listener {
         let mut result = Ok(false);
         for server in local.map_or_else(|| self.link.servers(), |local| vec![local.clone()]) {
             let Ok(channel) = self.link.channel(&server) else { continue };
-            match timeout(RETRY, enrol::serving_certificate(channel, &self.node, &node_cert.key, &self.addresses)).await
+            match timeout(
+                RETRY_INTERVAL,
+                enrol::serving_certificate(channel, &self.node, &node_cert.key, &self.addresses),
+            )
+            .await
             {
                 Ok(Ok(Some(pair))) => {
                     self.certificate.replace(pair)?;

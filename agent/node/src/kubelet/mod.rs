@@ -261,10 +261,10 @@ async fn stats(
     let volumes = kubelet.volumes().await;
     // Allow one walk at a time. It continues after its client disconnects, on a blocking thread that pod startup also
     // needs.
-    static WALK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let turn = WALK.lock().await;
+    static DISK_WALK_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let guard = DISK_WALK_LOCK.lock().await;
     let walk = move || {
-        let _turn = turn;
+        let _guard = guard;
         io::complete(summary, &kubelet.0.pods, &volumes)
     };
 
