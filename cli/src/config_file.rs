@@ -47,10 +47,10 @@ pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<
     };
     let Some((name, matches)) = matches.as_ref().and_then(ArgMatches::subcommand) else { return Ok(arguments) };
 
-    let named = matches.get_one::<PathBuf>("config");
-    let path = named.map_or(Path::new(DEFAULT_PATH), PathBuf::as_path);
+    let explicit_path = matches.get_one::<PathBuf>("config");
+    let path = explicit_path.map_or(Path::new(DEFAULT_PATH), PathBuf::as_path);
     let bytes = match std::fs::read(path) {
-        Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => return Ok(arguments),
+        Err(error) if explicit_path.is_none() && error.kind() == std::io::ErrorKind::NotFound => return Ok(arguments),
         read => read.with_context(|| format!("reading the configuration file {}", path.display()))?,
     };
 
@@ -73,7 +73,7 @@ pub fn parse(file: &[u8]) -> anyhow::Result<(&str, Keys)> {
     let text = std::str::from_utf8(file).ok().context("the file is not UTF-8; save it in that encoding")?;
     let text = text.trim_start_matches('\u{feff}');
     let keys: Option<Keys> = serde_yaml::from_str(text).map_err(|error| match find_false_space(text) {
-        Some(found) => anyhow::anyhow!("line {}: {found}", found.line),
+        Some(false_space) => anyhow::anyhow!("line {}: {false_space}", false_space.line),
         None => anyhow::anyhow!("expected lines such as `data-dir: /srv/skiff`: {}", first_line(&error)),
     })?;
     Ok((text, keys.unwrap_or_default()))
@@ -105,12 +105,14 @@ pub fn keys(command: &Command, matches: &ArgMatches) -> anyhow::Result<Keys> {
 fn portable(arg: &Arg, value: &OsStr) -> anyhow::Result<String> {
     let utf8 = |text: &OsStr| text.to_str().map(String::from).context("the value is not UTF-8");
     let value = utf8(value)?;
-    let parsed = arg.get_value_parser().type_id();
+    let value_type = arg.get_value_parser().type_id();
     let absolute = |path: &str| utf8(std::path::absolute(path)?.as_os_str());
     match value.split_once('=') {
         // `-` is standard output.
-        _ if parsed == TypeId::of::<PathBuf>() && value != "-" => absolute(&value),
-        Some((name, path)) if parsed == TypeId::of::<(String, PathBuf)>() => Ok(format!("{name}={}", absolute(path)?)),
+        _ if value_type == TypeId::of::<PathBuf>() && value != "-" => absolute(&value),
+        Some((name, path)) if value_type == TypeId::of::<(String, PathBuf)>() => {
+            Ok(format!("{name}={}", absolute(path)?))
+        }
         _ => Ok(value),
     }
 }
@@ -170,7 +172,9 @@ fn convert(root: &Command, name: &str, arg: &Arg, value: &Value) -> anyhow::Resu
     let is_list = matches!(arg.get_action(), ArgAction::Append);
     let values = match value {
         Value::Null => bail!("the value is missing; give one, or remove the key"),
-        Value::Bool(on) if !arg.get_action().takes_values() => return Ok(on.then_some(flag).into_iter().collect()),
+        Value::Bool(is_enabled) if !arg.get_action().takes_values() => {
+            return Ok(is_enabled.then_some(flag).into_iter().collect());
+        }
         _ if !arg.get_action().takes_values() => bail!("expected true or false"),
         // An empty value overrides a default.
         Value::Array(items) if is_list && items.is_empty() && !arg.get_default_values().is_empty() => {
@@ -189,10 +193,10 @@ fn convert(root: &Command, name: &str, arg: &Arg, value: &Value) -> anyhow::Resu
         root.clone().try_get_matches_from(["skiff", name].into_iter().chain(flags.iter().map(String::as_str)))
     {
         // Other errors concern flags that the file or the command line may give elsewhere.
-        let is_wrong = matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue);
+        let is_invalid_value = matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue);
         let message = error.to_string();
         let message = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-        ensure!(!is_wrong, "{}", message.split_whitespace().collect::<Vec<_>>().join(" "));
+        ensure!(!is_invalid_value, "{}", message.split_whitespace().collect::<Vec<_>>().join(" "));
     }
     Ok(flags)
 }

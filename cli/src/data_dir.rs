@@ -25,9 +25,9 @@ pub fn open_agent(data_dir: &Path) -> anyhow::Result<()> {
 /// Opens the directory that `skiff build` and `skiff container` share. Rejects one in which they would delete other
 /// files.
 pub fn open_images(dir: &Path) -> anyhow::Result<()> {
-    let is_ours = data_format::check(dir)? || dir.join("images/blobs/sha256").is_dir();
+    let is_image_store = data_format::check(dir)? || dir.join("images/blobs/sha256").is_dir();
     let has_entries = |name: &&str| std::fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.next().is_some());
-    if let Some(name) = IMAGE_SUBDIRS.into_iter().find(has_entries).filter(|_| !is_ours) {
+    if let Some(name) = IMAGE_SUBDIRS.into_iter().find(has_entries).filter(|_| !is_image_store) {
         anyhow::bail!("{} has files that Skiff did not create; use another --data-dir", dir.join(name).display());
     }
     open(dir)

@@ -83,9 +83,9 @@ pub fn with_examples(command: Command, path: &str) -> Command {
     let is_own = |line: &&str| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
     let own_examples: Vec<_> = examples().filter(is_own).collect();
 
-    let command = command.mut_subcommands(|sub| {
-        let path = format!("{path} {}", sub.get_name());
-        with_examples(sub, &path)
+    let command = command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        with_examples(subcommand, &path)
     });
 
     match own_examples.is_empty() {

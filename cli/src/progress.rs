@@ -18,30 +18,30 @@ pub struct ProgressArgs {
 }
 
 impl ProgressArgs {
-    /// Starts a step, which ends when it is dropped. `message` says what the command does or waits for.
+    /// Starts a step, which ends when it is dropped. `message` describes what the command does or waits for.
     pub fn step(self, message: impl Into<String>) -> Step {
         let bar = ProgressBar::hidden().with_message(message.into().one_line());
-        let (running, ended) = mpsc::channel();
+        let (stop_sender, stop_receiver) = mpsc::channel();
         let is_plain = !self.quiet && !std::io::stderr().is_terminal();
 
         if is_plain {
             print(&line(&bar));
             let bar = bar.clone();
             std::thread::spawn(move || {
-                while ended.recv_timeout(PLAIN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                while stop_receiver.recv_timeout(PLAIN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     print(&format!("{} ({} s)", line(&bar), bar.elapsed().as_secs()));
                 }
             });
         } else if !self.quiet {
-            let text = |state: &indicatif::ProgressState, out: &mut dyn std::fmt::Write| {
+            let write_amount = |state: &indicatif::ProgressState, out: &mut dyn std::fmt::Write| {
                 let _ = out.write_str(&amount(state.pos(), state.len(), state.per_sec()));
             };
             let style = ProgressStyle::with_template("{spinner} {msg}{amount} ({elapsed})");
-            bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()).with_key("amount", text));
+            bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()).with_key("amount", write_amount));
             bar.set_draw_target(ProgressDrawTarget::stderr());
             bar.enable_steady_tick(Duration::from_millis(100));
         }
-        Step { bar, is_plain, quiet: self.quiet, _running: running }
+        Step { bar, is_plain, quiet: self.quiet, _running: stop_sender }
     }
 }
 
@@ -54,7 +54,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Changes what the step says that it does or waits for.
+    /// Changes the step's message.
     pub fn set_message(&self, message: impl Into<String>) {
         let message = message.into().one_line();
         if message != self.bar.message() {
@@ -76,7 +76,7 @@ impl Drop for Step {
         self.bar.finish_and_clear();
         let bytes = self.bar.position();
         let seconds = self.bar.elapsed().as_secs_f64();
-        // A plain step without a count has said everything when it started.
+        // A plain step without a byte count has nothing to add to its first line.
         if !self.quiet && (bytes > 0 || !self.is_plain) {
             print(&format!("{}{}", self.bar.message(), amount(bytes, None, bytes as f64 / seconds)));
         }

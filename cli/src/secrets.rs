@@ -37,27 +37,27 @@ fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs>
         return None;
     }
 
-    let mut rest = Vec::new();
+    let mut remaining = Vec::new();
     let mut secrets = Vec::<(&'static str, OsString)>::new();
     while let Some(argument) = arguments.next() {
-        let found = [TOKEN, BOOTSTRAP_TOKENS].into_iter().find_map(|(option, variable)| {
-            let behind = argument.as_bytes().strip_prefix(option.as_bytes())?;
-            match behind.strip_prefix(b"=") {
+        let secret_flag = [TOKEN, BOOTSTRAP_TOKENS].into_iter().find_map(|(option, variable)| {
+            let suffix = argument.as_bytes().strip_prefix(option.as_bytes())?;
+            match suffix.strip_prefix(b"=") {
                 Some(value) => Some((variable, Some(OsStr::from_bytes(value).to_owned()))),
-                None => behind.is_empty().then_some((variable, None)),
+                None => suffix.is_empty().then_some((variable, None)),
             }
         });
-        let Some((variable, value)) = found else {
-            rest.push(argument);
+        let Some((variable, value)) = secret_flag else {
+            remaining.push(argument);
             continue;
         };
         let Some(value) = value.or_else(|| arguments.next()) else {
             // The flag has no value; clap reports the error.
-            rest.push(argument);
+            remaining.push(argument);
             continue;
         };
 
-        match secrets.iter_mut().find(|(known, _)| *known == variable) {
+        match secrets.iter_mut().find(|(name, _)| *name == variable) {
             Some((_, values)) => {
                 values.push(",");
                 values.push(&value);
@@ -65,7 +65,7 @@ fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs>
             None => secrets.push((variable, value)),
         }
     }
-    (!secrets.is_empty()).then_some((rest, secrets))
+    (!secrets.is_empty()).then_some((remaining, secrets))
 }
 
 #[cfg(test)]

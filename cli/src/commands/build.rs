@@ -32,7 +32,7 @@ const CLUSTER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for an interrupted build to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of characters of an instruction to display.
-const SHOWN_MAX: usize = 160;
+const INSTRUCTION_CHARS_MAX: usize = 160;
 
 /// Build an image from a Dockerfile on this machine, without a cluster or other tools
 #[derive(clap::Args, Debug)]
@@ -158,7 +158,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         let pull = Mutex::new(None);
         let report = |event: BuildEvent<'_>| {
             if !is_quiet {
-                show(event, &mut pull.lock());
+                print_event(event, &mut pull.lock());
             }
         };
         skiff_build::build(
@@ -227,9 +227,9 @@ async fn upload_to_cluster(
     args: &BuildArgs,
     progress: ProgressArgs,
 ) -> anyhow::Result<Vec<pb::ImageRecord>> {
-    let full = args.tag.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
-    let full = full.collect::<anyhow::Result<Vec<_>>>()?;
-    let chunks = transfer::send_as(store, record.id.to_string(), full);
+    let full_names = args.tag.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
+    let full_names = full_names.collect::<anyhow::Result<Vec<_>>>()?;
+    let chunks = transfer::send_as(store, record.id.to_string(), full_names);
     let api = Api::load(&args.cluster.source())?;
     let step = progress.step("pushing to the cluster");
     api.put_chunks(chunks, push::counter(&step)).await.context("uploading the image to the cluster")
@@ -281,8 +281,9 @@ impl BuildArgs {
         });
         let arguments: BTreeMap<String, String> = arguments.flatten().collect();
 
-        let newest = arguments.get("SOURCE_DATE_EPOCH").cloned().or_else(|| std::env::var("SOURCE_DATE_EPOCH").ok());
-        let newest = newest.filter(|text| !text.is_empty()).map(|text| {
+        let source_date_epoch =
+            arguments.get("SOURCE_DATE_EPOCH").cloned().or_else(|| std::env::var("SOURCE_DATE_EPOCH").ok());
+        let source_date_epoch = source_date_epoch.filter(|text| !text.is_empty()).map(|text| {
             text.parse::<i64>()
                 .with_context(|| format!("SOURCE_DATE_EPOCH={text} is not a number of seconds since 1970"))
         });
@@ -312,7 +313,7 @@ impl BuildArgs {
             platform: self.platform.clone().filter(|name| !name.is_empty()),
             labels: self.label.iter().map(label).collect::<Result<_, _>>()?,
             secrets: self.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?,
-            source_date_epoch: newest.transpose()?,
+            source_date_epoch: source_date_epoch.transpose()?,
             docker_config: push::read_docker_config(None)?,
         })
     }
@@ -328,12 +329,12 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
 
     // As in Docker, the ID alone names a variable, or else a file.
     let is_file = variable.is_none() && std::env::var_os(id).is_none() && std::path::Path::new(id).is_file();
-    let place = match options.remove("type") {
+    let origin = match options.remove("type") {
         Some("env") => (None, variable.or(source)),
         _ => (source.or(is_file.then_some(id)), variable),
     };
 
-    let content = match place {
+    let content = match origin {
         (Some(path), _) => {
             let file = std::fs::File::open(path).with_context(|| format!("opening the secret {id}, {path}"))?;
             let mut content = Vec::new();
@@ -353,12 +354,12 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
 }
 
 /// Prints progress to stderr, leaving stdout for the result. `pull` is the pull in progress.
-fn show(event: BuildEvent<'_>, pull: &mut Option<PullStep>) {
+fn print_event(event: BuildEvent<'_>, pull: &mut Option<PullStep>) {
     let mut out = std::io::stderr();
     // The build continues if stderr is closed.
     let _ = match event {
         BuildEvent::Step { stage, number, of: total, text } => {
-            let text: String = sanitize(text).chars().take(SHOWN_MAX).collect();
+            let text: String = sanitize(text).chars().take(INSTRUCTION_CHARS_MAX).collect();
             let stage = stage.map(|stage| format!("{stage} ")).unwrap_or_default();
             writeln!(out, "[{stage}{number}/{total}] {text}")
         }

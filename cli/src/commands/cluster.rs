@@ -65,7 +65,7 @@ pub fn claim(dir: &Path) -> anyhow::Result<Folder> {
         "a local cluster creates namespaces and network devices, which needs root: run it with sudo"
     );
     // A killed demo may have left its files in this folder.
-    let _held = skiff_local::registry::lock(&registry())?;
+    let _lock = skiff_local::registry::lock(&registry())?;
     skiff_local::registry::sweep(&registry())?;
     Folder::claim(&std::path::absolute(dir)?)
 }
@@ -79,51 +79,51 @@ struct JoinTokens {
 impl LocalCluster {
     /// Starts servers and agents, and returns when every node is Ready and every server is a voter. Existing cluster
     /// data in the folder is reused.
-    pub async fn start(shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
-        let mut folder = claim(&shape.dir)?;
-        if shape.tied && folder.manifest.servers > 0 {
+    pub async fn start(spec: &ClusterSpec) -> anyhow::Result<LocalCluster> {
+        let mut folder = claim(&spec.dir)?;
+        if spec.tied && folder.manifest.servers > 0 {
             let dir = folder.dir.display();
             bail!(
                 "{dir} holds a cluster, which this command would delete; use another --dir, or `skiff down --dir {dir}` first"
             );
         }
-        LocalCluster::start_in(&mut folder, shape).await
+        LocalCluster::start_in(&mut folder, spec).await
     }
 
-    /// Like [`LocalCluster::start`], in an already claimed folder. Existing nodes beyond those in `shape` are retained.
-    pub async fn start_in(folder: &mut Folder, shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
+    /// Like [`LocalCluster::start`], in an already claimed folder. Existing nodes beyond those in `spec` are retained.
+    pub async fn start_in(folder: &mut Folder, spec: &ClusterSpec) -> anyhow::Result<LocalCluster> {
         let dir = folder.dir.clone();
         let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let host = Host::create(LocalConfig {
             dir: dir.clone(),
             instance: instance(&dir),
-            uplink: shape.uplink,
+            uplink: spec.uplink,
             port: Some(folder.manifest.port).filter(is_free).unwrap_or(0),
             subnet: stored_subnet(&dir),
-            tied: shape.tied,
-            temporary: shape.tied,
+            tied: spec.tied,
+            temporary: spec.tied,
             supervisor_args: vec!["local-supervisor".into()],
             registry: registry(),
         })?;
 
         std::fs::write(dir.join("subnet"), host.subnet().to_string())?;
-        if shape.registries != PullArgs::default() {
-            folder.manifest.node_flags = shape.registries.arguments();
+        if spec.registries != PullArgs::default() {
+            folder.manifest.node_flags = spec.registries.arguments();
         }
-        LocalCluster::complete(host, folder, shape).await
+        LocalCluster::complete(host, folder, spec).await
     }
 
-    /// Starts the nodes of `folder` and `shape` that a running supervisor does not have yet, and waits until all are
+    /// Starts the nodes of `folder` and `spec` that a running supervisor does not have yet, and waits until all are
     /// ready.
-    pub async fn complete(host: Host, folder: &mut Folder, shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
+    pub async fn complete(host: Host, folder: &mut Folder, spec: &ClusterSpec) -> anyhow::Result<LocalCluster> {
         let dir = host.dir().to_owned();
         let former_port = std::mem::replace(&mut folder.manifest.port, host.port());
         if former_port != 0 && former_port != host.port() {
             eprintln!("the API moved from port {former_port} to {}: update any copies of the kubeconfig", host.port());
         }
 
-        folder.grow(shape.servers, shape.agents)?;
-        let families = shape.families.load_or_store(&dir)?;
+        folder.grow(spec.servers, spec.agents)?;
+        let families = spec.families.load_or_store(&dir)?;
 
         // The keys are created before any server runs, so that tokens and the kubeconfig exist from the start.
         let files = ServerFiles::new(dir.join("s1"))?;
@@ -157,9 +157,9 @@ impl LocalCluster {
     }
 
     async fn spawn_missing(&self, folder: &Folder, families: IpFamilies, ca: &Ca) -> anyhow::Result<()> {
-        let started = self.host.status()?.nodes;
+        let running = self.host.status()?.nodes;
         let mut missing = folder.nodes();
-        missing.retain(|name| !started.iter().any(|node| node.name == *name));
+        missing.retain(|name| !running.iter().any(|node| node.name == *name));
 
         // s1 accepts these tokens when it starts with them. A node that has joined before only compares their CA.
         let generate = |role| anyhow::Ok(Token::generate(ca.hash()?, role));
@@ -169,24 +169,25 @@ impl LocalCluster {
         let has_joined = |name: &String| {
             ["server/ca.key", "agent/node.crt"].iter().any(|file| self.dir.join(name).join(file).exists())
         };
-        let (now, new): (Vec<_>, Vec<_>) = missing.into_iter().partition(|name| starts_s1 || has_joined(name));
-        now.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))?;
-        if new.is_empty() {
+        let (startable, needing_tokens): (Vec<_>, Vec<_>) =
+            missing.into_iter().partition(|name| starts_s1 || has_joined(name));
+        startable.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))?;
+        if needing_tokens.is_empty() {
             return Ok(());
         }
 
         self.wait_for(async || self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)).await?;
         let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_TTL));
-        let adds_server = new.iter().any(|name| plan::is_server(name));
+        let adds_server = needing_tokens.iter().any(|name| plan::is_server(name));
         let server = if adds_server { create(Role::Server).await? } else { tokens.server };
         let tokens = JoinTokens { agent: create(Role::Agent).await?, server };
-        new.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))
+        needing_tokens.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))
     }
 
     fn spawn_node(&self, name: &str, folder: &Folder, families: IpFamilies, tokens: &JoinTokens) -> anyhow::Result<()> {
         let host = &self.host;
-        let data = self.dir.join(name).display().to_string();
-        let first = SocketAddr::new(families.addresses(host.address("s1")?)[0], plan::API_PORT).to_string();
+        let data_dir = self.dir.join(name).display().to_string();
+        let first_server = SocketAddr::new(families.addresses(host.address("s1")?)[0], plan::API_PORT).to_string();
         let addresses = families.addresses(host.address(name)?);
 
         let mut argv;
@@ -198,7 +199,7 @@ impl LocalCluster {
                 "--name",
                 name,
                 "--data-dir",
-                &data,
+                &data_dir,
                 "--advertise",
                 &address,
                 "--no-agent",
@@ -209,7 +210,7 @@ impl LocalCluster {
             if name == "s1" {
                 (secrets::BOOTSTRAP_TOKENS.1, format!("{},{}", tokens.agent, tokens.server))
             } else {
-                argv.extend(["--join".into(), first]);
+                argv.extend(["--join".into(), first_server]);
                 (secrets::TOKEN.1, tokens.server.to_string())
             }
         } else {
@@ -218,11 +219,11 @@ impl LocalCluster {
                 "agent",
                 NO_CONFIG,
                 "--server",
-                &first,
+                &first_server,
                 "--node-name",
                 name,
                 "--data-dir",
-                &data,
+                &data_dir,
                 "--cgroup",
                 &cgroup,
             ])?;
@@ -237,18 +238,18 @@ impl LocalCluster {
         spawn(host, &self.dir, name, argv, secret)
     }
 
-    /// Polls until `missing` reports nothing. Fails at once if a node's process exits.
-    async fn wait_for(&self, missing: impl AsyncFn() -> anyhow::Result<Option<String>>) -> anyhow::Result<()> {
+    /// Polls until `check` returns no reason to wait. Fails at once if a node's process exits.
+    async fn wait_for(&self, check: impl AsyncFn() -> anyhow::Result<Option<String>>) -> anyhow::Result<()> {
         let poller = Poller::new(Duration::from_millis(20), READY_TIMEOUT);
         loop {
             for node in self.host.status()?.nodes {
-                if let Some(ended) = node.ended.filter(|_| node.pid.is_none()) {
+                if let Some(exit_status) = node.ended.filter(|_| node.pid.is_none()) {
                     let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-                    bail!("{} exited ({ended}): {}", node.name, log.lines().last().unwrap_or("its log is empty"));
+                    bail!("{} exited ({exit_status}): {}", node.name, log.lines().last().unwrap_or("its log is empty"));
                 }
             }
 
-            let reason = match tokio::time::timeout(READY_TIMEOUT / 3, missing()).await {
+            let reason = match tokio::time::timeout(READY_TIMEOUT / 3, check()).await {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Ok(Some(reason))) => reason,
                 Ok(Err(error)) => format!("the API is unavailable: {error:#}"),
@@ -302,7 +303,7 @@ impl LocalCluster {
             }
         }
 
-        let wanted = folder.manifest.servers;
+        let expected_servers = folder.manifest.servers;
         let slices = self.api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await;
         let servers = slices.map_or(0, |slice| {
             slice["endpoints"]
@@ -313,8 +314,11 @@ impl LocalCluster {
                 .map(Vec::len)
                 .sum()
         });
-        if wanted > 1 && servers < wanted {
-            return Ok(Some(format!("{servers} of {} serving", skiff_types::plural::count(wanted, "server"))));
+        if expected_servers > 1 && servers < expected_servers {
+            return Ok(Some(format!(
+                "{servers} of {} serving",
+                skiff_types::plural::count(expected_servers, "server")
+            )));
         }
         Ok(None)
     }
@@ -337,10 +341,10 @@ pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
 /// A local cluster ignores the configuration file of a real server or agent on the same machine.
 const NO_CONFIG: &str = "--config=/dev/null";
 
-fn self_argv(self_argv: &[&str]) -> anyhow::Result<Vec<String>> {
+fn self_argv(args: &[&str]) -> anyhow::Result<Vec<String>> {
     let binary = skiff_daemon::process::binary().context("finding this binary")?;
     let mut argv = vec![binary.display().to_string()];
-    argv.extend(self_argv.iter().map(|word| (*word).to_owned()));
+    argv.extend(args.iter().map(|arg| (*arg).to_owned()));
     Ok(argv)
 }
 

@@ -13,23 +13,23 @@ pub enum IpFamilies {
 }
 
 impl IpFamilies {
-    fn choose<T>(self, four: T, six: T) -> Vec<T> {
+    fn choose<T>(self, ipv4: T, ipv6: T) -> Vec<T> {
         match self {
-            IpFamilies::Ipv4 => vec![four],
-            IpFamilies::Ipv6 => vec![six],
-            IpFamilies::Dual => vec![four, six],
+            IpFamilies::Ipv4 => vec![ipv4],
+            IpFamilies::Ipv6 => vec![ipv6],
+            IpFamilies::Dual => vec![ipv4, ipv6],
         }
     }
 
     /// Returns the IPs of the node at this switch address. Never empty.
-    pub fn addresses(self, at: Ipv4Addr) -> Vec<IpAddr> {
-        self.choose(at.into(), address6(at))
+    pub fn addresses(self, switch_address: Ipv4Addr) -> Vec<IpAddr> {
+        self.choose(switch_address.into(), address6(switch_address))
     }
 
-    /// Returns the CIDR flags of the server at switch address `at`. The load balancer pool has four addresses that no
+    /// Returns the CIDR flags of the server at `switch_address`. The load balancer pool has four addresses that no
     /// node uses.
-    pub fn ranges(self, at: Ipv4Addr) -> [String; 3] {
-        let pool = Ipv4Addr::from_bits(at.to_bits() & !0xff | skiff_local::plan::POOL_HOST);
+    pub fn ranges(self, switch_address: Ipv4Addr) -> [String; 3] {
+        let pool = Ipv4Addr::from_bits(switch_address.to_bits() & !0xff | skiff_local::plan::POOL_HOST);
         [
             format!("--load-balancer-pool={pool}/30,{}/126", address6(pool)),
             format!("--cluster-cidr={}", self.choose("10.42.0.0/16", "fd00:42::/56").join(",")),

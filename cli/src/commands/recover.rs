@@ -64,10 +64,13 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn confirm(args: &RecoverArgs, others: &[String]) -> anyhow::Result<()> {
-    ensure!(!others.is_empty(), "this is the cluster's only server, so no quorum is lost; start it, and read its log");
+fn confirm(args: &RecoverArgs, dropped_servers: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        !dropped_servers.is_empty(),
+        "this is the cluster's only server, so no quorum is lost; start it, and read its log"
+    );
     outln!("This makes one server the whole cluster, and keeps a copy of its store.");
-    outln!("It drops {}. They must never start again with their data.", others.join(", "));
+    outln!("It drops {}. They must never start again with their data.", dropped_servers.join(", "));
     outln!("Writes that only they have are lost.");
     args.confirm.ask()
 }

@@ -175,7 +175,7 @@ struct NodeArgs {
 
 impl NodeArgs {
     /// The node flags among `matches`, as they were typed. Defaults and environment variables need no forwarding.
-    fn typed(matches: &clap::ArgMatches) -> Vec<OsString> {
+    fn explicit_flags(matches: &clap::ArgMatches) -> Vec<OsString> {
         let node = <Self as clap::Args>::augment_args(clap::Command::new("node"));
 
         let mut flags = Vec::new();
@@ -290,7 +290,7 @@ impl ServerArgs {
             tracing::warn!("--node-taint and --node-label have no effect with --no-agent, because there is no Node");
         }
 
-        let mut agent_flags = NodeArgs::typed(matches);
+        let mut agent_flags = NodeArgs::explicit_flags(matches);
         if self.node.network.node_ip.is_empty() {
             agent_flags.push(format!("--node-ip={advertise}").into());
         }

@@ -59,27 +59,27 @@ pub struct DownArgs {
 }
 
 pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
-    let begun = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
     let merge_into = args.merge_kubeconfig.then(user_kubeconfig::of_invoking_user).transpose()?;
     merge_into.iter().try_for_each(user_kubeconfig::check)?;
 
     let mut folder = claim(&args.dir)?;
     // Serialize `up` commands: a second one waits, then rereads the folder.
-    let _turn = skiff_runtime::owned::lock_dir(&folder.dir)?;
+    let _lock = skiff_runtime::owned::lock_dir(&folder.dir)?;
     folder = Folder::find(&folder.dir)?.unwrap_or(folder);
 
-    let shape = shape(&args, &folder)?;
+    let spec = cluster_spec(&args, &folder)?;
     let running = Host::open(&folder.dir, &registry());
     let ports = ports(&args, &folder, running.is_ok())?;
     let cluster = match running {
         Ok(host) => {
             resume(&args, &host, &folder.manifest)?;
-            LocalCluster::complete(host, &mut folder, &shape).await?
+            LocalCluster::complete(host, &mut folder, &spec).await?
         }
         Err(_) => {
             args.overlay.iter().try_for_each(|overlay| store_overlay(&folder.dir, overlay))?;
-            LocalCluster::start_in(&mut folder, &shape).await?
+            LocalCluster::start_in(&mut folder, &spec).await?
         }
     };
 
@@ -93,18 +93,18 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     }
 
     let Manifest { servers, agents, .. } = folder.manifest;
-    if shape.servers < servers || shape.agents < agents {
+    if spec.servers < servers || spec.agents < agents {
         eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
     }
     let machines = format!("{} and {}", count(servers, "server"), count(agents, "agent"));
-    outln!("{machines} are ready ({:.2} s)", begun.elapsed().as_secs_f64());
+    outln!("{machines} are ready ({:.2} s)", started_at.elapsed().as_secs_f64());
     for port in &folder.manifest.published {
         outln!("{} leads to port {} of the nodes", port.listen, port.node_port);
     }
 
     merge_contexts(&mut folder, merge_into)?;
-    let is_roots = std::env::var_os("SUDO_UID").is_some() && folder.manifest.merged.is_empty();
-    let access = if is_roots { " Use sudo, or repeat this command with --merge-kubeconfig." } else { "" };
+    let needs_sudo = std::env::var_os("SUDO_UID").is_some() && folder.manifest.merged.is_empty();
+    let access = if needs_sudo { " Use sudo, or repeat this command with --merge-kubeconfig." } else { "" };
     outln!("Next: `skiff apply -f FILE`, `skiff compose up` or `skiff dashboard`.{access}");
     outln!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
@@ -157,12 +157,12 @@ fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> an
 }
 
 /// Builds the cluster spec from the flags. Unset flags default to the existing cluster's values.
-fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
-    if let Some(wanted) = args.ip_family {
-        let current = wanted.load_or_store(&folder.dir)?;
+fn cluster_spec(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
+    if let Some(requested) = args.ip_family {
+        let current = requested.load_or_store(&folder.dir)?;
         let dir = folder.dir.display();
         let name = format!("{current:?}").to_lowercase();
-        anyhow::ensure!(current == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
+        anyhow::ensure!(current == requested, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
     }
 
     let Manifest { servers, agents, .. } = folder.manifest;
@@ -181,7 +181,7 @@ fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
 fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()> {
     let current = overlay_in(host.dir());
     anyhow::ensure!(
-        args.overlay.as_ref().is_none_or(|wanted| *wanted == current),
+        args.overlay.as_ref().is_none_or(|requested| *requested == current),
         "the cluster is already running with --overlay {current}: to change it, {DOWN_FIRST}"
     );
     if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {
@@ -215,14 +215,14 @@ pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     }
 
     // Read again: the files of a demo are removed with its processes.
-    let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
+    let foreign_files = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
     if had_files || was_running {
         outln!("removed the local cluster in {}", dir.display());
     } else {
         outln!("there is no local cluster in {}; nothing was removed", dir.display());
     }
-    if !kept.is_empty() {
-        outln!("kept files that the cluster did not create: {}", kept.join(", "));
+    if !foreign_files.is_empty() {
+        outln!("kept files that the cluster did not create: {}", foreign_files.join(", "));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -31,9 +31,9 @@ pub async fn upload(api: &skiff_client::Api) -> anyhow::Result<()> {
     std::fs::create_dir_all(&scratch).with_context(|| format!("creating {}", scratch.display()))?;
 
     let archive = scratch.join("image.tar");
-    let at = archive.clone();
-    let work = scratch.join("store");
-    let written = tokio::task::spawn_blocking(move || write_archive(&at, &work)).await?;
+    let archive_path = archive.clone();
+    let store_dir = scratch.join("store");
+    let written = tokio::task::spawn_blocking(move || write_archive(&archive_path, &store_dir)).await?;
     let uploaded = match written {
         Ok(()) => api.put_image(&archive).await.map(drop),
         Err(error) => Err(error),

@@ -39,29 +39,29 @@ struct Interval {
 /// Runs until SIGTERM. Prints one JSON line for each 100 ms interval in which a request finished.
 pub async fn run(args: LoadArgs) -> anyhow::Result<()> {
     let interval: Arc<Mutex<Interval>> = Arc::default();
-    let mut send = tokio::time::interval(Duration::from_secs(1) / args.rate.max(1));
-    let mut report = tokio::time::interval(Duration::from_millis(100));
-    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let mut send_timer = tokio::time::interval(Duration::from_secs(1) / args.rate.max(1));
+    let mut report_timer = tokio::time::interval(Duration::from_millis(100));
+    let mut sigterm = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
 
     loop {
         tokio::select! {
-                    _ = send.tick() => {
+                    _ = send_timer.tick() => {
                         let interval = interval.clone();
         let target = args.target.clone();
-                        let limit = Duration::from_millis(args.timeout_ms);
+                        let timeout = Duration::from_millis(args.timeout_ms);
                         tokio::spawn(async move {
-                            let begun = std::time::Instant::now();
-        let begun_ms = now_ms();
+                            let started_at = std::time::Instant::now();
+        let start_ms = now_ms();
                             let stage = Stage::default();
-                            let result = match tokio::time::timeout(limit, request(&target, &stage)).await {
-                                Ok(result) => result.map_err(|e| format!("{e:#}")),
+                            let result = match tokio::time::timeout(timeout, request(&target, &stage)).await {
+                                Ok(result) => result.map_err(|error| format!("{error:#}")),
                                 Err(_) => Err(format!("timed out: {}", stage.get())),
                             };
-                            note(&interval, result, begun_ms, begun.elapsed());
+                            record_result(&interval, result, start_ms, started_at.elapsed());
                         });
                     }
-                    _ = report.tick() => print_interval(&interval),
-                    _ = term.recv() => return Ok(()),
+                    _ = report_timer.tick() => print_interval(&interval),
+                    _ = sigterm.recv() => return Ok(()),
                 }
     }
 }
@@ -101,16 +101,16 @@ async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
     Ok(format!("{}/{}", field("node"), field("version")))
 }
 
-fn note(interval: &Mutex<Interval>, result: Result<String, String>, begun_ms: u64, took: Duration) {
+fn record_result(interval: &Mutex<Interval>, result: Result<String, String>, start_ms: u64, latency: Duration) {
     let mut interval = interval.lock();
-    interval.slowest_ms = interval.slowest_ms.max(took.as_millis() as u64);
+    interval.slowest_ms = interval.slowest_ms.max(latency.as_millis() as u64);
     match result {
         Ok(responder) => {
             interval.ok += 1;
             *interval.by.entry(responder).or_default() += 1;
         }
         Err(error) => {
-            interval.failed.push(begun_ms);
+            interval.failed.push(start_ms);
             *interval.errors.entry(error).or_default() += 1;
         }
     }
@@ -121,13 +121,13 @@ fn now_ms() -> u64 {
 }
 
 fn print_interval(interval: &Mutex<Interval>) {
-    let now = std::mem::take(&mut *interval.lock());
-    if now.ok == 0 && now.failed.is_empty() {
+    let totals = std::mem::take(&mut *interval.lock());
+    if totals.ok == 0 && totals.failed.is_empty() {
         return;
     }
     let at_ms = now_ms();
     println!(
         "{}",
-        json!({"at_ms": at_ms, "ok": now.ok, "failed_begun_ms": now.failed, "slowest_ms": now.slowest_ms, "by": now.by, "errors": now.errors})
+        json!({"at_ms": at_ms, "ok": totals.ok, "failed_begun_ms": totals.failed, "slowest_ms": totals.slowest_ms, "by": totals.by, "errors": totals.errors})
     );
 }

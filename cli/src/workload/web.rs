@@ -37,7 +37,7 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
     let identity = Arc::new(json!({"pod": var("POD_NAME"), "node": var("NODE_NAME"), "version": var("VERSION")}));
     let lookup = Arc::new(args.lookup);
     let connections = TaskTracker::new();
-    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let mut sigterm = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
 
     let serve = |stream: TcpStream| {
         let identity = identity.clone();
@@ -50,7 +50,7 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
 
     loop {
         tokio::select! {
-            _ = term.recv() => break,
+            _ = sigterm.recv() => break,
             accepted = listener.accept() => if let Ok((stream, _)) = accepted { serve(stream) },
         }
     }
@@ -83,9 +83,9 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let mut body = (*identity).clone();
     if request.uri().path() == "/dns" {
-        let found = tokio::net::lookup_host((lookup.as_str(), 80)).await;
-        body["dns"] = match found {
-            Ok(addresses) => json!(addresses.map(|a| a.ip().to_string()).collect::<Vec<_>>()),
+        let resolved = tokio::net::lookup_host((lookup.as_str(), 80)).await;
+        body["dns"] = match resolved {
+            Ok(addresses) => json!(addresses.map(|address| address.ip().to_string()).collect::<Vec<_>>()),
             Err(error) => json!({"error": error.to_string()}),
         };
     }

@@ -82,14 +82,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             let image = skiff_runtime::image::ImageName::parse(&name)?;
             let credentials =
                 skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
-            let docker_config = credentials.map(|found| found.to_docker_config(&image)).unwrap_or_default();
+            let docker_config = credentials.map(|credentials| credentials.to_docker_config(&image)).unwrap_or_default();
 
             let api = cluster.api()?;
             let pull = PullStep::start(progress, &name);
-            let show = |&pb::PullProgress { layers, layers_total, bytes, bytes_total, .. }: &_| {
+            let on_progress = |&pb::PullProgress { layers, layers_total, bytes, bytes_total, .. }: &_| {
                 pull.update(PullProgress { layers, layers_total, bytes, bytes_total, ..PullProgress::default() });
             };
-            let record = api.pull_image(&name, docker_config, show).await?;
+            let record = api.pull_image(&name, docker_config, on_progress).await?;
             drop(pull);
 
             print_text(&format!("pulled {}\n", describe(&record)))?;

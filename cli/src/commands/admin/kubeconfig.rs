@@ -151,11 +151,11 @@ async fn find_role(api: &Api, args: &CreateArgs) -> anyhow::Result<Option<Value>
         _ => return Ok(args.admin.then(|| json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": "cluster-admin"}))),
     };
 
-    let missing = |message: String| move |error| if is_missing(&error) { anyhow!(message) } else { error };
-    let found = api.get(&format!("/api/v1/namespaces/{namespace}")).await;
-    found.map_err(missing(format!("there is no namespace {:?}; create it first", api.namespace)))?;
-    let found = api.get(&format!("/apis/{RBAC}/v1/{collection}/{}", encode(name))).await;
-    found.map_err(missing(format!("there is no {kind} {name:?} {hint}")))?;
+    let explain_missing = |message: String| move |error| if is_missing(&error) { anyhow!(message) } else { error };
+    let response = api.get(&format!("/api/v1/namespaces/{namespace}")).await;
+    response.map_err(explain_missing(format!("there is no namespace {:?}; create it first", api.namespace)))?;
+    let response = api.get(&format!("/apis/{RBAC}/v1/{collection}/{}", encode(name))).await;
+    response.map_err(explain_missing(format!("there is no {kind} {name:?} {hint}")))?;
     Ok(Some(json!({"apiGroup": RBAC, "kind": kind, "name": name})))
 }
 
@@ -193,7 +193,7 @@ async fn sign(api: &Api, request: &str, ttl: SignedDuration) -> anyhow::Result<S
 /// Creates the binding unless an earlier run has, and describes it.
 async fn bind(api: &Api, args: &CreateArgs, role: Value) -> anyhow::Result<String> {
     let user = &args.name;
-    let (kind, collection, place) = if args.admin {
+    let (kind, collection, scope) = if args.admin {
         ("ClusterRoleBinding", "clusterrolebindings".into(), String::new())
     } else {
         let collection = format!("namespaces/{}/rolebindings", encode(&api.namespace));
@@ -214,7 +214,7 @@ async fn bind(api: &Api, args: &CreateArgs, role: Value) -> anyhow::Result<Strin
         let is_same = existing["roleRef"] == role && meta::list_at(&existing, &["subjects"]).contains(&subject);
         ensure!(is_same, "the {kind} {name:?} exists with another role or user; delete it, or bind the role yourself");
     }
-    Ok(format!("to withdraw its role, delete the {kind} {name}{place}"))
+    Ok(format!("to withdraw its role, delete the {kind} {name}{scope}"))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ enum Verb {
 /// One side of a connection, with its display name and node.
 struct PodOrAddress {
     name: String,
-    end: TraceEndpoint,
+    trace: TraceEndpoint,
     node: String,
     /// Whether the pod uses the host network.
     is_host: bool,
@@ -47,31 +47,36 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let target = target(&port)?;
     let from = resolve_endpoint(&api, &from).await?;
     let to = resolve_endpoint(&api, &to).await?;
-    let at = format!("{}/{}", target.port, target.protocol);
+    let port_label = format!("{}/{}", target.port, target.protocol);
 
-    if let Some(reason) = is_always_allowed(&from, &to) {
-        print_text(&format!("{} may connect to {} on {at}: {reason}\n", from.name, to.name))?;
+    if let Some(reason) = exemption_reason(&from, &to) {
+        print_text(&format!("{} may connect to {} on {port_label}: {reason}\n", from.name, to.name))?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut passes = true;
+    let mut is_allowed = true;
     for (direction, endpoint, preposition) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")]
     {
-        let outcome = match &endpoint.end.pod {
+        let outcome = match &endpoint.trace.pod {
             None => "no pod network, no policy".to_owned(),
             Some(pod) => {
                 let policies = policies(&api, &pod.namespace).await?;
                 let named = policies.iter().map(|(name, policy)| (name.as_str(), policy));
-                let verdict = verdict(named, direction, &from.end, &to.end, &target);
-                passes &= !matches!(verdict, Verdict::Denied(_));
+                let verdict = verdict(named, direction, &from.trace, &to.trace, &target);
+                is_allowed &= !matches!(verdict, Verdict::Denied(_));
                 describe_verdict(&verdict, direction)
             }
         };
         print_text(&format!("{preposition} {}: {outcome}\n", endpoint.name))?;
     }
 
-    print_text(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
-    Ok(if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    print_text(&format!(
+        "{} {} connect to {} on {port_label}\n",
+        from.name,
+        if is_allowed { "may" } else { "may not" },
+        to.name
+    ))?;
+    Ok(if is_allowed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn describe_verdict(verdict: &Verdict, direction: Direction) -> String {
@@ -84,12 +89,12 @@ fn describe_verdict(verdict: &Verdict, direction: Direction) -> String {
 }
 
 /// Returns the reason if no policy can deny this connection.
-fn is_always_allowed(from: &PodOrAddress, to: &PodOrAddress) -> Option<&'static str> {
+fn exemption_reason(from: &PodOrAddress, to: &PodOrAddress) -> Option<&'static str> {
     let is_same_node = !from.node.is_empty() && from.node == to.node;
     if (from.is_host || to.is_host) && is_same_node {
         return Some("a node and its own pods always may");
     }
-    (from.end.ip.is_some() && from.end.ip == to.end.ip).then_some("a pod always reaches itself")
+    (from.trace.ip.is_some() && from.trace.ip == to.trace.ip).then_some("a pod always reaches itself")
 }
 
 fn target(text: &str) -> anyhow::Result<Target> {
@@ -103,8 +108,8 @@ fn target(text: &str) -> anyhow::Result<Target> {
 
 async fn resolve_endpoint(api: &Api, text: &str) -> anyhow::Result<PodOrAddress> {
     if let Ok(ip) = text.parse::<IpAddr>() {
-        let end = TraceEndpoint { ip: Some(ip), pod: None };
-        return Ok(PodOrAddress { name: text.to_owned(), end, node: String::new(), is_host: false });
+        let trace = TraceEndpoint { ip: Some(ip), pod: None };
+        return Ok(PodOrAddress { name: text.to_owned(), trace, node: String::new(), is_host: false });
     }
 
     let (namespace, name) = text.split_once('/').unwrap_or((&api.namespace, text));
@@ -118,10 +123,10 @@ async fn resolve_endpoint(api: &Api, text: &str) -> anyhow::Result<PodOrAddress>
         labels: labels(&object),
         ports: ports(&object),
     };
-    let end =
+    let trace =
         TraceEndpoint { ip: meta::str_at(&object, &["status", "podIP"]).parse().ok(), pod: (!is_host).then_some(pod) };
     let node = meta::str_at(&object, &["spec", "nodeName"]).to_owned();
-    Ok(PodOrAddress { name: format!("{namespace}/{name}"), end, node, is_host })
+    Ok(PodOrAddress { name: format!("{namespace}/{name}"), trace, node, is_host })
 }
 
 fn labels(object: &Value) -> Labels {

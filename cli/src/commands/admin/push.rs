@@ -34,21 +34,21 @@ pub struct PushArgs {
 /// Pushes the image and returns a one-line summary.
 pub async fn run(args: PushArgs) -> anyhow::Result<String> {
     let docker_config = read_docker_config(args.docker_config.clone())?;
-    let built = args.data_dir.join("images");
-    if built.exists() {
+    let images_dir = args.data_dir.join("images");
+    if images_dir.exists() {
         skiff_runtime::data_format::check(&args.data_dir)?;
     }
 
-    let built_store = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
+    let built_store = images_dir.join("images.json").exists().then(|| open(&images_dir, &args)).transpose()?;
     if let Some((store, image)) = built_store.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
         send(&store, &image.manifest, &args.to, &docker_config, args.progress).await?;
         return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
     }
 
     let scratch = std::env::temp_dir().join(format!("skiff-push-{}", std::process::id()));
-    let sent = from_cluster(&scratch, &args, &docker_config).await;
+    let digest = from_cluster(&scratch, &args, &docker_config).await;
     let _ = std::fs::remove_dir_all(&scratch);
-    Ok(format!("pushed {} ({})\n", args.to, sent?))
+    Ok(format!("pushed {} ({})\n", args.to, digest?))
 }
 
 fn open(dir: &Path, args: &PushArgs) -> anyhow::Result<ImageStore> {
@@ -71,8 +71,8 @@ async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> 
 
     let store = open(scratch, args)?;
     let step = args.progress.step(format!("fetching {} from the cluster", args.name));
-    let show = |progress: PullProgress| step.bytes().set_position(progress.bytes);
-    transfer::fetch_packed(&store, channel, &record, Some(&ProgressMeter::new(&show))).await?;
+    let on_progress = |progress: PullProgress| step.bytes().set_position(progress.bytes);
+    transfer::fetch_packed(&store, channel, &record, Some(&ProgressMeter::new(&on_progress))).await?;
     drop(step);
 
     let manifest = Digest::parse(&record.manifest)?;
@@ -102,11 +102,11 @@ pub fn counter(step: &Step) -> impl Fn(u64) + Clone + Send + Sync + use<> {
 
 /// Reads the Docker config. An explicit path must exist; the default may be absent, and is skipped with a warning
 /// if it is invalid.
-pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
-    let is_named = named.is_some();
-    let folder = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
-    let folder = folder.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
-    let Some(path) = named.or(folder.map(|folder| folder.join("config.json"))) else { return Ok(Vec::new()) };
+pub fn read_docker_config(explicit_path: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
+    let is_explicit = explicit_path.is_some();
+    let dir = std::env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let dir = dir.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
+    let Some(path) = explicit_path.or(dir.map(|dir| dir.join("config.json"))) else { return Ok(Vec::new()) };
 
     let read = || {
         let text = skiff_runtime::text::read(&path)?;
@@ -116,7 +116,7 @@ pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
         anyhow::Ok(text.into_bytes())
     };
     match read().with_context(|| format!("reading the Docker configuration {}", path.display())) {
-        Err(error) if !is_named => {
+        Err(error) if !is_explicit => {
             if path.exists() {
                 eprintln!("warning: {error:#}; continuing without registry credentials");
             }

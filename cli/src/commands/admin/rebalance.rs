@@ -50,20 +50,20 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         print_text("No pod would be much better off on another node.\n")?;
     }
 
-    for step in &moves {
-        let (before, after) = step.loads;
+    for planned_move in &moves {
+        let (before, after) = planned_move.loads;
         let percent = |load: i64| format!("{}.{} %", load / 10, load % 10);
-        let word = if options.dry_run { "would move" } else { "moves" };
+        let verb = if options.dry_run { "would move" } else { "moves" };
         print_text(&format!(
-            "{} {word} from {} ({} taken) to {} ({} with it)\n",
-            step.pod,
-            step.from,
+            "{} {verb} from {} ({} taken) to {} ({} with it)\n",
+            planned_move.pod,
+            planned_move.from,
             percent(before),
-            step.to,
+            planned_move.to,
             percent(after)
         ))?;
         if !options.dry_run {
-            execute(&api, step).await?;
+            execute(&api, planned_move).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -89,10 +89,10 @@ fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Mov
                 }
 
                 cluster.unplace(&key)?;
-                let found = better(cluster, &key, from, margin);
+                let candidate = find_better_node(cluster, &key, from, margin);
                 cluster.place(&key, from)?;
 
-                let Some((to, loads)) = found else { continue };
+                let Some((to, loads)) = candidate else { continue };
                 let gain = |(before, after): (i64, i64)| before - after;
                 if best.as_ref().is_none_or(|best| gain(loads) > gain(best.loads)) {
                     let owner = pod.identity.controller().map(|owner| owner.uid.clone()).unwrap_or_default();
@@ -101,44 +101,47 @@ fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Mov
             }
         }
 
-        let Some(step) = best else { break };
-        cluster.place(&step.pod, &step.to)?;
-        moves.push(step);
+        let Some(best_move) = best else { break };
+        cluster.place(&best_move.pod, &best_move.to)?;
+        moves.push(best_move);
     }
     Ok(moves)
 }
 
 /// Returns the pod's best node, if that is less loaded than its current node by the margin.
-fn better(cluster: &WhatIf, pod: &Key, from: &str, margin: i64) -> Option<(String, (i64, i64))> {
+fn find_better_node(cluster: &WhatIf, pod: &Key, from: &str, margin: i64) -> Option<(String, (i64, i64))> {
     let outlooks = cluster.outlooks(pod)?;
-    let here = outlooks.iter().find(|outlook| outlook.node == from)?.score?;
-    let first = outlooks.first().filter(|outlook| outlook.node != from)?;
-    let there = first.score?;
-    (here.load - there.load >= margin).then(|| (first.node.clone(), (here.load, there.load)))
+    let current_score = outlooks.iter().find(|outlook| outlook.node == from)?.score?;
+    let best = outlooks.first().filter(|outlook| outlook.node != from)?;
+    let best_score = best.score?;
+    (current_score.load - best_score.load >= margin).then(|| (best.node.clone(), (current_score.load, best_score.load)))
 }
 
 /// Evicts the pod and waits until its owner has as many ready pods as before.
-async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
-    let Key { namespace, name } = &step.pod;
+async fn execute(api: &Api, planned_move: &Move) -> anyhow::Result<()> {
+    let Key { namespace, name } = &planned_move.pod;
     let path = format!("/api/v1/namespaces/{namespace}/pods");
-    let ready = async || {
+    let observe = async || {
         let pods = api.get(&path).await?;
-        let pods_on_node = items(&pods)
-            .any(|pod| pod["metadata"]["name"] == name.as_str() && pod["spec"]["nodeName"] == step.from.as_str());
-        anyhow::Ok((pods_on_node, items(&pods).filter(|pod| is_owned_by(pod, &step.owner) && is_ready(pod)).count()))
+        let is_still_on_node = items(&pods).any(|pod| {
+            pod["metadata"]["name"] == name.as_str() && pod["spec"]["nodeName"] == planned_move.from.as_str()
+        });
+        let ready_count = items(&pods).filter(|pod| is_owned_by(pod, &planned_move.owner) && is_ready(pod)).count();
+        anyhow::Ok((is_still_on_node, ready_count))
     };
-    let (_, before) = ready().await?;
+    let (_, ready_before) = observe().await?;
 
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
     api.post(&format!("{path}/{name}/eviction"), &eviction).await?;
 
     let poller = Poller::new(Duration::from_millis(200), READY_TIMEOUT);
-    let is_replaced = poller.until(|| async { Ok(matches!(ready().await?, (false, now) if now >= before)) }).await?;
+    let is_replaced =
+        poller.until(|| async { Ok(matches!(observe().await?, (false, now) if now >= ready_before)) }).await?;
     ensure!(
         is_replaced,
         "{} was evicted, and no other pod is ready in its place after {READY_TIMEOUT:?}: nothing more is moved",
-        step.pod
+        planned_move.pod
     );
     Ok(())
 }

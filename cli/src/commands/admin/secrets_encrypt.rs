@@ -67,58 +67,58 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
         Verb::Rotate { no_wait, cluster } => {
             let api = cluster.api()?;
-            let begun = read(api.post(ROTATE, &json!({})).await?)?;
-            if no_wait { begun } else { wait(&api, |report| report.complete).await? }
+            let initial_report = parse_report(api.post(ROTATE, &json!({})).await?)?;
+            if no_wait { initial_report } else { wait(&api, |report| report.complete).await? }
         }
         Verb::Forget { key, cluster } => {
             let api = cluster.api()?;
-            read(api.post(&format!("{FORGET}{}", encode(&key)), &json!({})).await?)?;
-            let forgotten = |report: &EncryptionStatus| {
+            parse_report(api.post(&format!("{FORGET}{}", encode(&key)), &json!({})).await?)?;
+            let is_forgotten = |report: &EncryptionStatus| {
                 report.servers.iter().all(|server| server.keys.iter().all(|id| id.to_string() != key))
             };
-            wait(&api, forgotten).await?
+            wait(&api, is_forgotten).await?
         }
         Verb::Drop { key, cluster } => {
-            read(cluster.api()?.post(&format!("{DROP}{}", encode(&key)), &json!({})).await?)?
+            parse_report(cluster.api()?.post(&format!("{DROP}{}", encode(&key)), &json!({})).await?)?
         }
     };
     print_text(&format_report(&report))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(report: skiff_json::Value) -> anyhow::Result<EncryptionStatus> {
+fn parse_report(report: skiff_json::Value) -> anyhow::Result<EncryptionStatus> {
     skiff_json::from_value(report).context("cannot parse the response; the server may run another version")
 }
 
 async fn fetch_report(api: &Api) -> anyhow::Result<EncryptionStatus> {
-    read(api.get(PATH).await?)
+    parse_report(api.get(PATH).await?)
 }
 
-/// Polls until `done` returns true, printing the pending servers when they change.
-async fn wait(api: &Api, done: impl Fn(&EncryptionStatus) -> bool) -> anyhow::Result<EncryptionStatus> {
+/// Polls until `is_done` returns true, printing the pending servers when they change.
+async fn wait(api: &Api, is_done: impl Fn(&EncryptionStatus) -> bool) -> anyhow::Result<EncryptionStatus> {
     let mut printed = String::new();
     loop {
         let report = fetch_report(api).await?;
-        if done(&report) {
+        if is_done(&report) {
             return Ok(report);
         }
 
-        let sealing: Vec<_> = report.servers.iter().filter(|server| server.seals_with.is_some()).collect();
+        let encrypting: Vec<_> = report.servers.iter().filter(|server| server.seals_with.is_some()).collect();
         ensure!(
-            sealing.windows(2).all(|pair| pair[0].prefixes == pair[1].prefixes),
+            encrypting.windows(2).all(|pair| pair[0].prefixes == pair[1].prefixes),
             "the servers run with different --encrypt-resources values, so one writes in plaintext what another encrypts; use the same value on all of them"
         );
 
-        let late: Vec<_> = report
+        let pending_servers: Vec<_> = report
             .servers
             .iter()
             .filter(|server| server.seals_with != report.key)
             .map(|server| server.name.as_str())
             .collect();
-        let late = late.join(", ");
-        if !late.is_empty() && late != printed {
-            eprintln!("waiting for {late}");
-            printed = late;
+        let pending_servers = pending_servers.join(", ");
+        if !pending_servers.is_empty() && pending_servers != printed {
+            eprintln!("waiting for {pending_servers}");
+            printed = pending_servers;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -135,9 +135,9 @@ fn format_report(report: &EncryptionStatus) -> String {
     let _ = writeln!(text, "key: {key} ({state})");
 
     let rows = report.servers.iter().map(|server| {
-        let seals = server.seals_with.map_or_else(|| "-".to_owned(), |id| id.to_string());
+        let write_key = server.seals_with.map_or_else(|| "-".to_owned(), |id| id.to_string());
         let keys: Vec<_> = server.keys.iter().map(ToString::to_string).collect();
-        [server.name.clone(), seals, keys.join(",")]
+        [server.name.clone(), write_key, keys.join(",")]
     });
     text += &Table::new(["SERVER", "SEALS WITH", "KEYS"])
         .columns([Column::Fit, Column::Fixed(16)])
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn formats_report_as_table() {
-        let report = read(json!({
+        let report = parse_report(json!({
             "key": "0011223344556677", "complete": false, "clear": 1, "sealed": {"0011223344556677": 3},
             "servers": [
                 {"name": "s1", "keys": ["0011223344556677"], "sealsWith": "0011223344556677"},

@@ -31,8 +31,8 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let words: Vec<_> = options.resource.iter().flat_map(|word| word.split('/')).collect();
-    let subject = match words[..] {
+    let parts: Vec<_> = options.resource.iter().flat_map(|word| word.split('/')).collect();
+    let subject = match parts[..] {
         [] => None,
         [kind, name] if !kind.is_empty() && !name.is_empty() => Some((kind, name)),
         _ => bail!("specify KIND/NAME, such as node/worker-1 or deployment/web"),
@@ -79,12 +79,13 @@ async fn fetch(api: &Api, namespace: &str) -> anyhow::Result<Value> {
 }
 
 /// Whether a kind as a user typed it means `kind`.
-fn is_kind(typed: &str, kind: &str) -> bool {
-    let typed = typed.split('.').next().unwrap_or_default().to_lowercase();
-    let short = [("no", "Node"), ("po", "Pod"), ("deploy", "Deployment"), ("sts", "StatefulSet"), ("ds", "DaemonSet")];
-    let other = [("rs", "ReplicaSet"), ("rc", "ReplicationController"), ("member", "Server")];
-    let is_short = short.iter().chain(&other).any(|pair| *pair == (typed.as_str(), kind));
-    is_short || typed.strip_prefix(&kind.to_lowercase()).is_some_and(|rest| ["", "s"].contains(&rest))
+fn is_kind(input: &str, kind: &str) -> bool {
+    let input = input.split('.').next().unwrap_or_default().to_lowercase();
+    let short_names =
+        [("no", "Node"), ("po", "Pod"), ("deploy", "Deployment"), ("sts", "StatefulSet"), ("ds", "DaemonSet")];
+    let other_aliases = [("rs", "ReplicaSet"), ("rc", "ReplicationController"), ("member", "Server")];
+    let is_alias = short_names.iter().chain(&other_aliases).any(|pair| *pair == (input.as_str(), kind));
+    is_alias || input.strip_prefix(&kind.to_lowercase()).is_some_and(|rest| ["", "s"].contains(&rest))
 }
 
 /// Reduces an incident to what concerns an object, and returns whether anything does.
@@ -101,8 +102,8 @@ fn narrow(incident: &mut Incident, kind: &str, name: &str) -> bool {
 }
 
 fn time(ms: i64, zone: &TimeZone) -> String {
-    let at = Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(zone.clone());
-    at.strftime("%Y-%m-%d %H:%M:%S%.3f %Z").to_string()
+    let zoned = Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(zone.clone());
+    zoned.strftime("%Y-%m-%d %H:%M:%S%.3f %Z").to_string()
 }
 
 /// The kind of an owner reference is free text.
@@ -121,40 +122,42 @@ fn title(incident: &Incident) -> String {
 }
 
 fn result(incident: &Incident) -> String {
-    let after = |ms: i64| precise_duration(ms - incident.start_ms);
+    let elapsed = |ms: i64| precise_duration(ms - incident.start_ms);
     let failure =
         incident.workloads.iter().find_map(|workload| workload.failure.as_deref()).map(|text| text.one_line());
     let unready: u32 = incident.workloads.iter().map(|workload| workload.unready()).sum();
 
-    let mut end = match (incident.r#type, incident.outcome.zip(incident.end_ms)) {
+    let mut summary = match (incident.r#type, incident.outcome.zip(incident.end_ms)) {
         (IncidentType::Failover, None) => "the node is still lost".into(),
         (_, None) if failure.is_some() => "failing".into(),
         (_, None) => "in progress".into(),
         (IncidentType::Leader, Some((_, ms))) => {
             let former = incident.former_leader.as_ref().map(|name| format!(" from {name}")).unwrap_or_default();
-            format!("took over{former} after {}, term {}", after(ms), incident.term.unwrap_or(0))
+            format!("took over{former} after {}, term {}", elapsed(ms), incident.term.unwrap_or(0))
         }
-        (_, Some((Outcome::Returned, ms))) => format!("the node returned after {}", after(ms)),
-        (_, Some((Outcome::Complete, ms))) => format!("complete after {}", after(ms)),
+        (_, Some((Outcome::Returned, ms))) => format!("the node returned after {}", elapsed(ms)),
+        (_, Some((Outcome::Complete, ms))) => format!("complete after {}", elapsed(ms)),
         (_, Some((Outcome::Superseded, ms))) if failure.is_some() => {
-            format!("failed, and replaced after {}", after(ms))
+            format!("failed, and replaced after {}", elapsed(ms))
         }
-        (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", after(ms)),
-        (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
+        (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", elapsed(ms)),
+        (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", elapsed(ms)),
     };
 
     let has_ended = incident.outcome.is_some_and(|outcome| outcome != Outcome::Complete);
     match (incident.r#type, failure) {
-        (IncidentType::Failover, Some(failure)) => end = format!("not replaced: {failure}; {end}"),
-        (_, Some(failure)) => end = format!("{end}: {failure}"),
-        _ if unready > 0 && has_ended => end = format!("{end}; {} never became ready", count(unready, "new pod")),
+        (IncidentType::Failover, Some(failure)) => summary = format!("not replaced: {failure}; {summary}"),
+        (_, Some(failure)) => summary = format!("{summary}: {failure}"),
+        _ if unready > 0 && has_ended => {
+            summary = format!("{summary}; {} never became ready", count(unready, "new pod"))
+        }
         _ => {}
     }
 
     if let Some(cause) = &incident.cause {
-        return format!("{end}; {}", cause.one_line());
+        return format!("{summary}; {}", cause.one_line());
     }
-    incident.recovered_ms.map_or(end.clone(), |ms| format!("replacements ready after {}; {end}", after(ms)))
+    incident.recovered_ms.map_or(summary.clone(), |ms| format!("replacements ready after {}; {summary}", elapsed(ms)))
 }
 
 /// Oldest first, so that the newest is next to the prompt.
@@ -186,9 +189,10 @@ fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
         Step::Restoration => "Endpoint restored",
     };
 
-    let [from, to, took] = [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(precise_duration);
+    let [from, to, longest] =
+        [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(precise_duration);
     let pods = has_pods.then(|| phase.count.to_string());
-    step_line([name.to_owned(), from, to, took].into_iter().chain(pods))
+    step_line([name.to_owned(), from, to, longest].into_iter().chain(pods))
 }
 
 fn traffic_line(rates: &Rates) -> String {

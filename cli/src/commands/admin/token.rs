@@ -56,12 +56,12 @@ fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
     if text == "0" {
         return Ok(None);
     }
-    let length = skiff_types::duration::parse(text).context("--ttl")?;
-    let length = SignedDuration::try_from(length)?;
-    if length.is_zero() {
+    let ttl = skiff_types::duration::parse(text).context("--ttl")?;
+    let ttl = SignedDuration::try_from(ttl)?;
+    if ttl.is_zero() {
         bail!("--ttl {text:?} must be positive (a plain 0 means no expiry)");
     }
-    Ok(Some(length))
+    Ok(Some(ttl))
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
@@ -109,8 +109,8 @@ pub(super) async fn join_address(api: &Api) -> String {
     let host = api.current_host();
     let is_loopback = host.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
 
-    let usable = cluster.virtual_ip.filter(|ip| !ip.holders.is_empty() || ip.problems.is_empty());
-    if let Some(virtual_ip) = usable.filter(|_| is_loopback || cluster.servers.contains(&host)) {
+    let usable_ip = cluster.virtual_ip.filter(|ip| !ip.holders.is_empty() || ip.problems.is_empty());
+    if let Some(virtual_ip) = usable_ip.filter(|_| is_loopback || cluster.servers.contains(&host)) {
         return virtual_ip.api;
     }
     if !is_loopback {

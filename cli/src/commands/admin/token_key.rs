@@ -109,7 +109,8 @@ async fn consequences(api: &Api, status: &KeyStatus) -> anyhow::Result<String> {
         status.since.as_deref().unwrap_or("the last rotation")
     );
     for secret in meta::list_at(&api.get(TOKEN_SECRETS).await?, &["items"]) {
-        if key_of(meta::str_at(secret, &["data", "token"])).is_some_and(|key| status.previous.contains(&key)) {
+        let key_id = key_id_of(meta::str_at(secret, &["data", "token"]));
+        if key_id.is_some_and(|key| status.previous.contains(&key)) {
             text += &format!("  the Secret {}/{} holds such a token\n", meta::namespace(secret), meta::name(secret));
         }
     }
@@ -117,7 +118,7 @@ async fn consequences(api: &Api, status: &KeyStatus) -> anyhow::Result<String> {
 }
 
 /// The `kid` of a token in a Secret.
-fn key_of(data: &str) -> Option<String> {
+fn key_id_of(data: &str) -> Option<String> {
     let token = String::from_utf8(skiff_types::base64::decode(data)?).ok()?;
     let header = token.split('.').next()?.replace('-', "+").replace('_', "/");
     let header = skiff_types::base64::decode(&format!("{header:=<0$}", header.len().next_multiple_of(4)))?;

@@ -54,13 +54,13 @@ pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
 
 pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let api = args.cluster.api()?;
-    let Some(path) = &args.file else { return on_server(&api, args.progress).await };
+    let Some(path) = &args.file else { return create_on_server(&api, args.progress).await };
     ensure!(!path.to_string_lossy().starts_with("s3://"), "give a file; servers upload their backups with --backup-s3");
     ensure!(path.metadata().is_err() || path.is_file(), "{} is not a regular file; give a file name", path.display());
     ensure!(args.force || !path.exists(), "{} exists; choose another name, or pass --force", path.display());
 
     let dir = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
-    let new = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
+    let new_file = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
     let step = args.progress.step(format!("receiving the backup from {}", api.host()));
     let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
@@ -68,11 +68,11 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
 
     let (backup, sha256) = tokio::task::block_in_place(|| {
         let threshold = disk_threshold(Default::default());
-        let is_on_node = new.is_on_disk_of(&data_location::or_installed(None).join("agent"));
+        let is_on_node = new_file.is_on_disk_of(&data_location::or_installed(None).join("agent"));
         let file: Box<dyn Write> = if is_on_node && (args.images || args.volumes) {
-            Box::new(SparingFile { file: &new, threshold: Some(&threshold) })
+            Box::new(SparingFile { file: &new_file, threshold: Some(&threshold) })
         } else {
-            Box::new(&new)
+            Box::new(&new_file)
         };
 
         let mut file = Digesting::new(io::BufWriter::with_capacity(NewFile::WRITE_BYTES, file));
@@ -86,7 +86,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     })?;
 
     step.set_message(format!("reading {} back", path.display()));
-    tokio::task::block_in_place(|| new.finish_verified(path, &sha256))?;
+    tokio::task::block_in_place(|| new_file.finish_verified(path, &sha256))?;
     drop(step);
 
     outln!("wrote {}", path.display());
@@ -96,7 +96,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
         );
     }
     for volume in backup.summary.data().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
-        warn_torn(volume);
+        warn_inconsistent(volume);
     }
 
     coverage::print_file(&backup, path)?;
@@ -107,10 +107,10 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 async fn report_export(api: &Api, Backup { manifest, summary }: &Backup, path: &Path) -> anyhow::Result<()> {
-    let good = summary.data().filter(|volume| volume.copy == VolumeCopy::Consistent);
+    let consistent = summary.data().filter(|volume| volume.copy == VolumeCopy::Consistent);
     let export = Export {
         copy: GoodCopy { time: manifest.created, machine: coverage::machine_of(path)? },
-        volumes: good.map(|volume| volume.name.clone()).collect(),
+        volumes: consistent.map(|volume| volume.name.clone()).collect(),
     };
 
     match api.post(EXPORTED, &skiff_json::to_value(&export)?).await {
@@ -120,25 +120,29 @@ async fn report_export(api: &Api, Backup { manifest, summary }: &Backup, path: &
     }
 }
 
-fn warn_torn(volume: impl std::fmt::Display) {
+fn warn_inconsistent(volume: impl std::fmt::Display) {
     eprintln!("warning: the copy of {volume} is not consistent; see the event BackupInconsistent, or stop its pods");
 }
 
-async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
+async fn create_on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
     let step = progress.step(format!("waiting for {} to take a backup", api.host()));
-    let taken = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
+    let response = api.post(NOW, &skiff_json::Value::Null).await.map_err(explain)?;
     drop(step);
 
-    outln!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
-    for volume in taken["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
-        warn_torn(volume);
+    outln!(
+        "wrote {} on {}",
+        response["path"].as_str().unwrap_or_default(),
+        response["server"].as_str().unwrap_or_default()
+    );
+    for volume in response["torn"].as_array().into_iter().flatten().filter_map(|volume| volume.as_str()) {
+        warn_inconsistent(volume);
     }
 
-    if let Some(url) = taken["url"].as_str() {
+    if let Some(url) = response["url"].as_str() {
         eprintln!("copied it to {url}, and read it back");
     }
-    coverage::print(taken["gaps"].as_array().into_iter().flatten().filter_map(|gap| Some(gap.as_str()?.to_owned())));
-    taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
+    coverage::print(response["gaps"].as_array().into_iter().flatten().filter_map(|gap| Some(gap.as_str()?.to_owned())));
+    response["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
 }
 
 /// Copies what is read to `output`, and keeps the errors of both, which are not faults of the archive.

@@ -32,7 +32,7 @@ pub async fn run(args: ListArgs) -> anyhow::Result<()> {
             ensure!(std::path::Path::new(dir).is_dir(), "{dir} is not a folder; for a file, use `skiff backup verify`");
             skiff_backup::list_folder(dir.as_ref())?
         }
-        None => of_cluster(&args.cluster).await.context(
+        None => list_cluster_backups(&args.cluster).await.context(
             "cannot ask the cluster; to list a folder or a bucket, name it, as in `skiff backup list /var/lib/skiff/backups`",
         )?,
     };
@@ -52,20 +52,20 @@ fn table(backups: &[Stored]) -> String {
     Table::new(["CREATED", "SIZE", "SERVER", "LOCATION"]).columns(columns).gaps(&[2]).rows(rows).text()
 }
 
-async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
+async fn list_cluster_backups(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
     let api = cluster.api()?;
     let status: ClusterStatus = skiff_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
     if let Some(problem) = status.problem() {
         eprintln!("warning: {problem}");
     }
-    let held: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
+    let retained: BTreeMap<_, _> = status.servers.iter().flat_map(|server| server.held.clone()).collect();
     let mut backups: Vec<_> = status.servers.iter().flat_map(|server| server.files.clone()).collect();
     match api.get(BUCKET).await {
         Ok(objects) => backups.extend(skiff_json::from_value::<Vec<Stored>>(objects)?),
         Err(error) => eprintln!("warning: {error:#}"),
     }
 
-    for (location, items) in backups.iter().filter_map(|backup| held.get_key_value(&backup.location)) {
+    for (location, items) in backups.iter().filter_map(|backup| retained.get_key_value(&backup.location)) {
         eprintln!("note: {location} has expired, and is kept for the last good copy of {items}");
     }
     for backup in &backups {

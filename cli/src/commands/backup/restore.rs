@@ -77,8 +77,8 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
 async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     let host = crate::machine_name::resolve(data_dir, None, true)?;
     let node = args.node.as_ref().unwrap_or(&host);
-    let stopped = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
-    let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;
+    let store_lock = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
+    let _store_lock = store_lock.context("stop the server first, for example with `systemctl stop skiff-server`")?;
 
     let staging = TemporaryDir::create(data_dir)?;
     let backup = args.source.extract(&staging.0, |entry| !args.volumes_only || entry.starts_with("volumes/")).await?;
@@ -111,7 +111,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
         moves.extend(build_server(&staging.0, data_dir, &backup)?);
     }
 
-    let aside = set_aside::replace(data_dir, "before-restore", &moves)?;
+    let set_aside_dirs = set_aside::replace(data_dir, "before-restore", &moves)?;
     drop(step);
     accept_restored(data_dir, &restored, !args.volumes_only)?;
     let folder_lines = staged.install()?;
@@ -120,7 +120,7 @@ async fn restore(args: &RestoreArgs, data_dir: &Path) -> anyhow::Result<()> {
     for volume in restored.iter().copied().chain(own_folders).filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
         eprintln!("warning: the copy of {volume} is not consistent; check its data, or restore an older backup");
     }
-    for dir in &aside {
+    for dir in &set_aside_dirs {
         outln!("moved the existing data to {}", dir.display());
     }
     if args.volumes_only {
@@ -206,8 +206,8 @@ fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Res
 
     let dir = staging.join(SERVER_FILES);
     let manifest = &backup.manifest;
-    let next = |revision| next_revision(revision, jiff::Timestamp::now());
-    skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &next)?;
+    let revision_after = |revision| next_revision(revision, jiff::Timestamp::now());
+    skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &revision_after)?;
     std::fs::create_dir_all(dir.join(BLOBS))?;
 
     // Images that this server has stay usable, also those that an earlier command set aside.

@@ -22,16 +22,17 @@ pub struct SourceArgs {
 }
 
 impl SourceArgs {
-    /// Reads the whole backup, and extracts its keys and the entries that `wanted` accepts.
-    pub async fn extract(&self, dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Backup> {
+    /// Reads the whole backup, and extracts its keys and the entries that `should_extract` accepts.
+    pub async fn extract(&self, dir: &Path, should_extract: impl Fn(&str) -> bool) -> anyhow::Result<Backup> {
         let identities = self.identities()?;
         let name = self.file.display().to_string();
         let (size, input) = self.open().await?;
 
         let step = self.progress.step(format!("reading {name}"));
         step.bytes().set_length(size);
-        let wanted = |entry: &str| entry.starts_with(SERVER_FILES) || entry.starts_with(PASSWORDS) || wanted(entry);
-        let read = || skiff_backup::read(step.bytes().wrap_read(input), &identities, dir, wanted);
+        let should_extract =
+            |entry: &str| entry.starts_with(SERVER_FILES) || entry.starts_with(PASSWORDS) || should_extract(entry);
+        let read = || skiff_backup::read(step.bytes().wrap_read(input), &identities, dir, should_extract);
         let backup = tokio::task::block_in_place(read).with_context(|| name.clone())?;
         let files = skiff_server::ServerFiles::new(dir.to_owned())?;
         let keys =

@@ -51,12 +51,12 @@ impl<T: FlagTable> DockerFlags<T> {
 
 impl<T: FlagTable> clap::FromArgMatches for DockerFlags<T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is_given = |(name, accepted, _): &(&str, Option<&str>, usize)| {
+        let needs_handling = |(name, accepted, _): &(&str, Option<&str>, usize)| {
             let mut values = matches.get_many::<String>(name).into_iter().flatten();
             values
                 .any(|value| !value.is_empty() && !accepted.unwrap_or("false").split('|').any(|choice| choice == value))
         };
-        Ok(DockerFlags(flags::<T>().filter(is_given).map(|(name, _, row)| (name, row)).collect(), PhantomData))
+        Ok(DockerFlags(flags::<T>().filter(needs_handling).map(|(name, _, row)| (name, row)).collect(), PhantomData))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -92,8 +92,9 @@ impl<T: FlagTable> clap::Args for DockerFlags<T> {
 /// Parses a size such as `512m`, `1.5g` or `2GiB` into bytes. All units are powers of 1024.
 pub fn bytes(text: &str) -> anyhow::Result<u64> {
     let lower = text.to_ascii_lowercase();
-    let (digits, unit) = lower
-        .split_at(lower.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(lower.len()));
+    let unit_start = lower.find(|character: char| !character.is_ascii_digit() && character != '.');
+    let (digits, unit) = lower.split_at(unit_start.unwrap_or(lower.len()));
+
     let is_unit = |prefix: &&str| unit.trim().strip_prefix(prefix).is_some_and(|rest| ["", "b", "ib"].contains(&rest));
     let power = ["", "k", "m", "g", "t", "p"].iter().position(is_unit);
     let size = digits.parse::<f64>().ok().zip(power).map(|(number, power)| number * (1u64 << (10 * power)) as f64);

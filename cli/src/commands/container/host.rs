@@ -34,8 +34,8 @@ pub struct LocalContainer {
 const START_TIMEOUT_MS: u64 = 60_000;
 
 pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns a container's log path. The log is removed with the container.
@@ -78,18 +78,19 @@ impl ContainerHost {
     }
 
     pub async fn all(&self) -> anyhow::Result<Vec<LocalContainer>> {
-        let _turn = self.lock()?;
-        let found = self.runtime.recover().await?;
+        let _lock = self.lock()?;
+        let recovered_pods = self.runtime.recover().await?;
         let container = |mut recovered: skiff_runtime::RecoveredPod| {
             let spec = recovered.containers.remove(CONTAINER);
             LocalContainer { spec, pod: recovered.pod }
         };
-        Ok(found.into_iter().map(container).collect())
+        Ok(recovered_pods.into_iter().map(container).collect())
     }
 
     pub async fn find(&self, name: &str) -> anyhow::Result<LocalContainer> {
-        let found = self.all().await?.into_iter().find(|container| container.name() == name);
-        found.ok_or_else(|| anyhow::anyhow!("there is no container {name:?} here; `skiff container ps -a` lists them"))
+        let container = self.all().await?.into_iter().find(|container| container.name() == name);
+        container
+            .ok_or_else(|| anyhow::anyhow!("there is no container {name:?} here; `skiff container ps -a` lists them"))
     }
 }
 

@@ -71,11 +71,11 @@ pub struct IsolationArgs {
 impl IsolationArgs {
     pub fn resources(&self) -> anyhow::Result<Resources> {
         ensure!(self.cpus.is_none_or(|cpus| cpus == 0.0 || cpus >= 0.01), "--cpus must be at least 0.01");
-        let of_cpus = self.cpus.map(|cpus| (cpus * CPU_PERIOD_US as f64).round() as i64);
+        let quota_from_cpus = self.cpus.map(|cpus| (cpus * CPU_PERIOD_US as f64).round() as i64);
         Ok(Resources {
             memory_bytes: self.memory.unwrap_or(0),
             cpu_shares: self.cpu_shares.unwrap_or(0),
-            cpu_quota_us: of_cpus.or(self.cpu_quota).unwrap_or(0).max(0),
+            cpu_quota_us: quota_from_cpus.or(self.cpu_quota).unwrap_or(0).max(0),
             cpu_period_us: self.cpu_period.unwrap_or(CPU_PERIOD_US),
             pids: self.pids_limit.and_then(|limit| limit.try_into().ok()).unwrap_or(0),
             ..Resources::default()

@@ -154,12 +154,12 @@ pub struct WithDataDir<T: clap::Args> {
 }
 
 impl From<ContainerShortcut> for ContainerArgs {
-    fn from(short: ContainerShortcut) -> ContainerArgs {
-        let (verb, data_dir) = match short {
-            ContainerShortcut::Run(placed) => (Verb::Run(Box::new(placed.args)), placed.data_dir),
-            ContainerShortcut::Ps(placed) => (Verb::Ps(placed.args), placed.data_dir),
-            ContainerShortcut::Stop(placed) => (Verb::Stop(placed.args), placed.data_dir),
-            ContainerShortcut::Rm(placed) => (Verb::Rm(placed.args), placed.data_dir),
+    fn from(shortcut: ContainerShortcut) -> ContainerArgs {
+        let (verb, data_dir) = match shortcut {
+            ContainerShortcut::Run(command) => (Verb::Run(Box::new(command.args)), command.data_dir),
+            ContainerShortcut::Ps(command) => (Verb::Ps(command.args), command.data_dir),
+            ContainerShortcut::Stop(command) => (Verb::Stop(command.args), command.data_dir),
+            ContainerShortcut::Rm(command) => (Verb::Rm(command.args), command.data_dir),
         };
         ContainerArgs { verb, data_dir }
     }
@@ -185,28 +185,28 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             restart::supervise(&host, host.find(&name).await?, policy).await?;
         }
         Verb::Ps(PsArgs { all, quiet, output }) => {
-            let found = remove::prune_and_list(&open_host()?).await?;
-            let shown: Vec<_> = found.iter().filter(|container| all || container.is_running()).collect();
+            let containers = remove::prune_and_list(&open_host()?).await?;
+            let visible: Vec<_> = containers.iter().filter(|container| all || container.is_running()).collect();
             if quiet {
-                for container in &shown {
+                for container in &visible {
                     outln!("{}", container.name());
                 }
             } else {
-                output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?;
+                output.print(&list::json(&visible), || list::table(&visible, host::now_ms()) + "\n")?;
             }
         }
         Verb::Logs { follow, tail, timestamps, name } => {
             let container = open_host()?.find(&name).await?;
             let range = LogRange { tail_lines: tail, timestamps, follow, ..LogRange::default() };
             let states = container.pod.watch();
-            let lives = move || {
+            let is_running = move || {
                 let pod = states.borrow();
                 !pod.gone && pod.containers.iter().any(|state| state.id == CONTAINER && state.phase != Phase::Exited)
             };
 
-            let mut log = skiff_pods::read_log(host::log(&container.pod), range, lives);
-            while let Some(piece) = log.recv().await {
-                super::shared::print_bytes(&piece.context("reading the container's log")?)?;
+            let mut log = skiff_pods::read_log(host::log(&container.pod), range, is_running);
+            while let Some(chunk) = log.recv().await {
+                super::shared::print_bytes(&chunk.context("reading the container's log")?)?;
             }
         }
         Verb::Exec { interactive, tty, env, workdir, name, command } => {

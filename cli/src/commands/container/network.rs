@@ -38,7 +38,7 @@ fn config(host: &ContainerHost) -> anyhow::Result<Config> {
 pub async fn attach(host: &ContainerHost, pod: &Pod) -> anyhow::Result<IpAddr> {
     let config = config(host)?;
     // Concurrent commands would allocate the same address.
-    let _turn = owned::lock_dir(&config.state_dir)?;
+    let _lock = owned::lock_dir(&config.state_dir)?;
     ensure!(
         !skiff_network::has_other_network(config.ranges[0].cluster, config.ranges[0].services)?,
         "this machine is a node of a cluster, whose pods use the network rules; use --network host, or none"
@@ -47,11 +47,11 @@ pub async fn attach(host: &ContainerHost, pod: &Pod) -> anyhow::Result<IpAddr> {
     let network = Network::start(config)?;
     let ip = network.attach(&pod.spec().id, &pod.netns_path()?, PodNetworkOptions::default()).await?[0];
 
-    let mut open = Policies::default();
+    let mut allow_all = Policies::default();
     for pod in network.pods().iter() {
-        open.set_pod(&pod.uid, Some(Isolation::default()));
+        allow_all.set_pod(&pod.uid, Some(Isolation::default()));
     }
-    network.set_policies(open).await?;
+    network.set_policies(allow_all).await?;
 
     let file = pod.dir().join(ADDRESS_FILE);
     std::fs::write(&file, ip.to_string()).with_context(|| format!("writing {}", file.display()))?;
@@ -66,7 +66,7 @@ pub async fn detach(host: &ContainerHost, container: &LocalContainer) -> anyhow:
 
     // Without a default route, only the interface is left, and it is deleted with the container.
     let Ok(config) = config(host) else { return Ok(()) };
-    let _turn = owned::lock_dir(&config.state_dir)?;
+    let _lock = owned::lock_dir(&config.state_dir)?;
     if skiff_network::has_other_network(config.ranges[0].cluster, config.ranges[0].services)? {
         return Ok(());
     }

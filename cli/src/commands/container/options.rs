@@ -170,15 +170,15 @@ fn network(text: &str) -> Result<String, &'static str> {
 
 /// Parses `NAME=VALUE` entries. A bare name takes this process's value, if it is set.
 pub fn variables(texts: &[String]) -> anyhow::Result<Vec<(String, String)>> {
-    let mut found = Vec::new();
+    let mut pairs = Vec::new();
     for text in texts {
         ensure!(!text.is_empty() && !text.starts_with('='), "-e {text:?}: write NAME=VALUE");
         match text.split_once('=') {
-            Some((name, value)) => found.push((name.to_owned(), value.to_owned())),
-            None => found.extend(std::env::var(text).ok().map(|value| (text.clone(), value))),
+            Some((name, value)) => pairs.push((name.to_owned(), value.to_owned())),
+            None => pairs.extend(std::env::var(text).ok().map(|value| (text.clone(), value))),
         }
     }
-    Ok(found)
+    Ok(pairs)
 }
 
 /// Reads the `NAME=VALUE` lines of a file. As in Docker, quotes are part of the value.
@@ -233,8 +233,8 @@ impl RunArgs {
     /// Builds the container spec, except for its mounts, from the flags and the image configuration.
     pub fn container(&self, image: &ImageConfig) -> anyhow::Result<ContainerSpec> {
         let program = self.program(image);
-        let is_own = !self.command().is_empty() || self.entrypoint.is_some();
-        let args = [program, if is_own { self.command().to_vec() } else { image.cmd.clone() }].concat();
+        let overrides_command = !self.command().is_empty() || self.entrypoint.is_some();
+        let args = [program, if overrides_command { self.command().to_vec() } else { image.cmd.clone() }].concat();
         ensure!(!args.is_empty(), "the image {} specifies no command: add one after its name", self.image());
 
         let cwd = self.workdir.as_ref().filter(|path| !path.is_empty());

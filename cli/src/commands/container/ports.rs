@@ -17,13 +17,13 @@ const LISTENING: &str = "listening";
 /// A mapping of a host's TCP port to a container's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishedPort {
-    pub at: SocketAddr,
+    pub host_address: SocketAddr,
     pub port: u16,
 }
 
 impl std::fmt::Display for PublishedPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}->{}/tcp", self.at, self.port)
+        write!(f, "{}->{}/tcp", self.host_address, self.port)
     }
 }
 
@@ -32,8 +32,9 @@ impl std::str::FromStr for PublishedPort {
 
     /// Parses the display form.
     fn from_str(text: &str) -> anyhow::Result<PublishedPort> {
-        let (at, port) = text.trim_end_matches("/tcp").split_once("->").context("expected ADDRESS:PORT->PORT")?;
-        Ok(PublishedPort { at: at.parse()?, port: port.parse()? })
+        let (host_address, port) =
+            text.trim_end_matches("/tcp").split_once("->").context("expected ADDRESS:PORT->PORT")?;
+        Ok(PublishedPort { host_address: host_address.parse()?, port: port.parse()? })
     }
 }
 
@@ -43,46 +44,53 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
     let is_tcp = protocol.eq_ignore_ascii_case("tcp");
     ensure!(is_tcp, "-p {text}: only TCP ports can be published; with --network host, -p is not needed");
 
-    let (at, inner) = ports.rsplit_once(':').unwrap_or(("", ports));
-    let (address, outer) = at.rsplit_once(':').unwrap_or(("", at));
+    let (host_part, container_ports) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (address, host_ports) = host_part.rsplit_once(':').unwrap_or(("", host_part));
     let address = if address.is_empty() { "0.0.0.0" } else { address.trim_matches(['[', ']']) };
 
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
     };
-    let inner = range(inner).filter(|range| *range.start() > 0);
-    let (Ok(address), Some(outer), Some(inner)) =
-        (address.parse::<IpAddr>(), range(if outer.is_empty() { "0" } else { outer }), inner)
+    let container_ports = range(container_ports).filter(|range| *range.start() > 0);
+    let (Ok(address), Some(host_ports), Some(container_ports)) =
+        (address.parse::<IpAddr>(), range(if host_ports.is_empty() { "0" } else { host_ports }), container_ports)
     else {
         bail!("-p {text}: write PORT, HOST-PORT:PORT, or ADDRESS:HOST-PORT:PORT");
     };
-    ensure!(outer == (0..=0) || outer.len() == inner.len(), "-p {text}: the two ranges must have the same length");
+    ensure!(
+        host_ports == (0..=0) || host_ports.len() == container_ports.len(),
+        "-p {text}: the two ranges must have the same length"
+    );
 
-    Ok(outer.cycle().zip(inner).map(|(outer, port)| PublishedPort { at: (address, outer).into(), port }).collect())
+    Ok(host_ports
+        .cycle()
+        .zip(container_ports)
+        .map(|(host_ports, port)| PublishedPort { host_address: (address, host_ports).into(), port })
+        .collect())
 }
 
 /// Rejects ports that are in use, before anything is started, and selects free ones for host port 0.
 pub fn allocate(ports: &mut [PublishedPort]) -> anyhow::Result<()> {
-    let mut held = Vec::new();
+    let mut listeners = Vec::new();
     for published in ports {
-        let listener = std::net::TcpListener::bind(published.at)
-            .with_context(|| format!("-p: the port {} is unavailable", published.at))?;
-        published.at = listener.local_addr()?;
-        held.push(listener);
+        let listener = std::net::TcpListener::bind(published.host_address)
+            .with_context(|| format!("-p: the port {} is unavailable", published.host_address))?;
+        published.host_address = listener.local_addr()?;
+        listeners.push(listener);
     }
     Ok(())
 }
 
-/// Starts the proxy for the container at `to` with main process `pid`. Returns once it listens.
+/// Starts the proxy for the container at `container_ip` with main process `pid`. Returns once it listens.
 #[allow(clippy::zombie_processes, reason = "the proxy outlives this process")]
-pub fn open(ports: &[PublishedPort], to: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
-    let Some(to) = to.filter(|_| !ports.is_empty()) else { return Ok(()) };
+pub fn open(ports: &[PublishedPort], container_ip: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
+    let Some(container_ip) = container_ip.filter(|_| !ports.is_empty()) else { return Ok(()) };
 
     let binary = std::env::current_exe().context("finding this binary")?;
     let mut command = Command::new(binary);
     command
-        .args(["container", "ports", &to.to_string(), &pid.to_string()])
+        .args(["container", "ports", &container_ip.to_string(), &pid.to_string()])
         .args(ports.iter().map(PublishedPort::to_string));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).current_dir("/");
     // A separate process group shields it from terminal hangup and Ctrl-C.
@@ -121,18 +129,20 @@ fn open_pidfd(pid: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Forwards ports to a container until its main process exits.
-pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Result<()> {
+pub async fn serve(ports: &[PublishedPort], container_ip: IpAddr, pid: i32) -> anyhow::Result<()> {
     let Ok(container) = open_pidfd(pid) else {
         // The container has already exited.
         return report_status(LISTENING);
     };
 
     for published in ports {
-        match TcpListener::bind(published.at).await {
+        match TcpListener::bind(published.host_address).await {
             Ok(listener) => {
-                tokio::spawn(forward(listener, SocketAddr::from((to, published.port))));
+                tokio::spawn(forward(listener, SocketAddr::from((container_ip, published.port))));
             }
-            Err(error) => return report_status(&format!("the port {} is unavailable: {error}", published.at)),
+            Err(error) => {
+                return report_status(&format!("the port {} is unavailable: {error}", published.host_address));
+            }
         }
     }
 
@@ -140,7 +150,7 @@ pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Res
     container.readable().await.map(drop).context("waiting for the container to exit")
 }
 
-async fn forward(listener: TcpListener, to: SocketAddr) {
+async fn forward(listener: TcpListener, target: SocketAddr) {
     loop {
         let Ok((mut client, _)) = listener.accept().await else {
             // Most likely out of descriptors; closing connections will free some.
@@ -148,7 +158,7 @@ async fn forward(listener: TcpListener, to: SocketAddr) {
             continue;
         };
         tokio::spawn(async move {
-            let Ok(mut container) = TcpStream::connect(to).await else { return };
+            let Ok(mut container) = TcpStream::connect(target).await else { return };
             let _ = (client.set_nodelay(true), container.set_nodelay(true));
             let _ = tokio::io::copy_bidirectional(&mut client, &mut container).await;
         });

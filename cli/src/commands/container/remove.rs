@@ -44,13 +44,13 @@ pub async fn remove(host: &ContainerHost, container: &LocalContainer, force: boo
 
 /// Removes exited `--rm` containers, which no daemon waits for, and returns the rest.
 pub async fn prune_and_list(host: &ContainerHost) -> anyhow::Result<Vec<LocalContainer>> {
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for container in host.all().await? {
         if container.label(REMOVE).is_empty() || container.is_running() || container.is_starting() {
-            left.push(container);
+            remaining.push(container);
         } else {
             remove(host, &container, false).await?;
         }
     }
-    Ok(left)
+    Ok(remaining)
 }

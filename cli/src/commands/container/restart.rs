@@ -64,7 +64,7 @@ pub fn watch(host: &ContainerHost, pod: &Pod, policy: &str) -> anyhow::Result<()
 
 /// Prevents further restarts. It waits for one that is in progress.
 pub fn cancel(host: &ContainerHost, pod: &Pod) -> anyhow::Result<()> {
-    let _turn = host.lock()?;
+    let _lock = host.lock()?;
     // On a full disk, this must not prevent the removal that frees space.
     let _ = std::fs::write(pod.dir().join(STOPPED_FILE), "");
     Ok(())
@@ -79,16 +79,16 @@ pub async fn supervise(host: &ContainerHost, container: LocalContainer, policy: 
 
     let mut backoff = BACKOFF_MIN;
     let mut restarts = 0;
-    while let Ok(ended) = pod.wait_exit(CONTAINER).await
-        && policy.applies(ended.exit_code, restarts)
+    while let Ok(exit) = pod.wait_exit(CONTAINER).await
+        && policy.applies(exit.exit_code, restarts)
     {
-        if ended.finished_ms.saturating_sub(ended.started_ms) >= STABLE_MS {
+        if exit.finished_ms.saturating_sub(exit.started_ms) >= STABLE_MS {
             backoff = BACKOFF_MIN;
         }
 
         let mut states = pod.watch();
         let is_removed = tokio::time::timeout(backoff, states.wait_for(|state| state.gone)).await.is_ok();
-        let _turn = host.lock()?;
+        let _lock = host.lock()?;
         if is_removed || pod.state().gone || pod.dir().join(STOPPED_FILE).exists() {
             break;
         }
@@ -110,16 +110,16 @@ pub async fn supervise(host: &ContainerHost, container: LocalContainer, policy: 
 async fn reset(pod: &Pod) -> anyhow::Result<()> {
     let dirs = [(pod.upper_dir(CONTAINER), "own-upper"), (pod.image_volumes_dir(CONTAINER), "own-image-volumes")];
     let dirs: Vec<_> = dirs.into_iter().filter(|(dir, _)| dir.exists()).collect();
-    for (dir, kept) in &dirs {
-        std::fs::rename(dir, pod.dir().join(kept))?;
+    for (dir, saved_name) in &dirs {
+        std::fs::rename(dir, pod.dir().join(saved_name))?;
     }
 
     pod.remove_container(CONTAINER).await?;
     pod.watch().wait_for(|state| state.gone || state.containers.is_empty()).await?;
 
-    for (dir, kept) in &dirs {
+    for (dir, saved_name) in &dirs {
         dir.parent().map(std::fs::create_dir_all).transpose()?;
-        std::fs::rename(pod.dir().join(kept), dir)?;
+        std::fs::rename(pod.dir().join(saved_name), dir)?;
     }
     Ok(())
 }

@@ -21,28 +21,31 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
-    let line: Vec<_> = std::env::args_os().collect();
-    let Some(late) = late_flags::parse(&line, &args) else { return run_container(data_dir, args).await };
-
-    let find = async |data_dir: &Path, args: &RunArgs| image(&open_host(data_dir, args)?, args).await;
-    let found = match (find(data_dir, &args).await, &late) {
-        // The later flags may name the image's data directory or registry.
-        (Err(error), Ok(late)) => {
-            let found = find(late.data_dir.as_deref().unwrap_or(data_dir), &late.args).await?;
-            ensure!(args.program(&found.config).is_empty(), "{error:#}; put the flags before the image");
-            found
-        }
-        (found, _) => found?,
+    let command_line: Vec<_> = std::env::args_os().collect();
+    let Some(trailing_flags) = late_flags::parse(&command_line, &args) else {
+        return run_container(data_dir, args).await;
     };
-    if !args.program(&found.config).is_empty() {
+
+    let resolve_image = async |data_dir: &Path, args: &RunArgs| image(&open_host(data_dir, args)?, args).await;
+    let record = match (resolve_image(data_dir, &args).await, &trailing_flags) {
+        // The later flags may name the image's data directory or registry.
+        (Err(error), Ok(trailing_flags)) => {
+            let record =
+                resolve_image(trailing_flags.data_dir.as_deref().unwrap_or(data_dir), &trailing_flags.args).await?;
+            ensure!(args.program(&record.config).is_empty(), "{error:#}; put the flags before the image");
+            record
+        }
+        (record, _) => record?,
+    };
+    if !args.program(&record.config).is_empty() {
         // The image has just been pulled if that was requested.
         let mut args = args;
         args.pull = "missing".into();
         return run_container(data_dir, args).await;
     }
 
-    let late = late.unwrap_or_else(|error| error.exit());
-    run_container(late.data_dir.as_deref().unwrap_or(data_dir), late.args).await
+    let trailing_flags = trailing_flags.unwrap_or_else(|error| error.exit());
+    run_container(trailing_flags.data_dir.as_deref().unwrap_or(data_dir), trailing_flags.args).await
 }
 
 fn open_host(data_dir: &Path, args: &RunArgs) -> anyhow::Result<ContainerHost> {
@@ -72,7 +75,7 @@ async fn run_container(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCod
 
     host.runtime.images().tag(image.id.as_str(), &image_name(&name))?;
     let container = LocalContainer { pod: create_pod(&host, &args, &name, &published, &volumes).await?, spec: None };
-    let done = async {
+    let result = async {
         volumes.create(host.runtime.images(), &image)?;
         if let Some(path) = &args.cidfile {
             let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(name.as_bytes()));
@@ -81,11 +84,11 @@ async fn run_container(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCod
         start(&host, &args, &container.pod, spec, &published).await
     };
 
-    let done = done.await;
-    if done.is_err() || (args.rm && !args.detach) {
+    let result = result.await;
+    if result.is_err() || (args.rm && !args.detach) {
         remove::remove(&host, &container, true).await?;
     }
-    done
+    result
 }
 
 /// Checks the flags that do not depend on the image, before it is pulled.
@@ -95,8 +98,11 @@ fn check(args: &RunArgs) -> anyhow::Result<()> {
     ensure!(args.restart.parse::<Policy>()? == Policy::No || !args.rm, "--restart conflicts with --rm; omit one");
     let local_arch = skiff_runtime::image::architecture();
     if let Some(platform) = args.platform.as_ref().filter(|text| !text.is_empty()) {
-        let is_own = skiff_build::architecture_of(platform) == Ok(local_arch);
-        ensure!(is_own, "--platform {platform}: this machine is linux/{local_arch}, and Skiff does not emulate others");
+        let is_native = skiff_build::architecture_of(platform) == Ok(local_arch);
+        ensure!(
+            is_native,
+            "--platform {platform}: this machine is linux/{local_arch}, and Skiff does not emulate others"
+        );
     }
     Ok(())
 }
@@ -126,16 +132,16 @@ async fn create_pod(
     published: &[PublishedPort],
     volumes: &Volumes,
 ) -> anyhow::Result<Pod> {
-    let shown: Vec<String> = published.iter().map(ToString::to_string).collect();
+    let port_mappings: Vec<String> = published.iter().map(ToString::to_string).collect();
     let labels = [
         (IMAGE, args.image().to_owned()),
         (CREATED_MS, now_ms().to_string()),
-        (PORTS, shown.join(", ")),
+        (PORTS, port_mappings.join(", ")),
         (STOP_TIMEOUT, args.stop_timeout.map(|seconds| seconds.to_string()).unwrap_or_default()),
         (REMOVE, if args.rm { "yes".into() } else { String::new() }),
     ];
 
-    let _turn = host.lock()?;
+    let _lock = host.lock()?;
     let spec = PodSpec {
         id: name.to_owned(),
         name: name.to_owned(),
@@ -155,7 +161,7 @@ async fn create_pod(
 }
 
 /// The host's `resolv.conf`, with the parts that the `--dns` flags replace.
-fn resolver(args: &RunArgs) -> String {
+fn resolv_conf(args: &RunArgs) -> String {
     // Resolvers on the host's loopback are reachable only with host networking.
     let host = if args.network == "host" {
         std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
@@ -179,11 +185,11 @@ fn resolver(args: &RunArgs) -> String {
 }
 
 /// Writes the container's `resolv.conf`, `hosts` and `hostname` files.
-fn name_files(args: &RunArgs, pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
+fn write_name_files(args: &RunArgs, pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
     let name = &pod.spec().hostname;
     let own_entry = address.map(|address| format!("{address}\t{name}\n")).unwrap_or_default();
     let files = [
-        ("resolv.conf", resolver(args)),
+        ("resolv.conf", resolv_conf(args)),
         ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{}{own_entry}", args.add_host.concat())),
         ("hostname", format!("{name}\n")),
     ];
@@ -208,7 +214,7 @@ async fn start(
         "private" => Some(network::attach(host, pod).await?),
         _ => None,
     };
-    spec.mounts = [name_files(args, pod, address)?, spec.mounts].concat();
+    spec.mounts = [write_name_files(args, pod, address)?, spec.mounts].concat();
     spec.id = CONTAINER.into();
     spec.name = pod.spec().name.clone();
 
@@ -238,16 +244,16 @@ async fn start(
         }
     }
 
-    let passing = tokio::spawn(pass_signals(pod.clone()));
+    let signal_forwarder = tokio::spawn(forward_signals(pod.clone()));
     streams::join(attached, args.interactive, args.tty).await?;
-    let ended = pod.wait_exit(CONTAINER).await?;
-    passing.abort();
+    let exit = pod.wait_exit(CONTAINER).await?;
+    signal_forwarder.abort();
     restart::watch(host, pod, &args.restart)?;
-    Ok(streams::code(ended.exit_code))
+    Ok(streams::code(exit.exit_code))
 }
 
 /// Forwards SIGINT and SIGTERM to the container.
-async fn pass_signals(pod: Pod) {
+async fn forward_signals(pod: Pod) {
     let (Ok(mut sigint), Ok(mut sigterm)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) else {
         return;
     };

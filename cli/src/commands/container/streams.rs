@@ -25,25 +25,25 @@ pub async fn join(mut io: ExecIo, interactive: bool, tty: bool) -> anyhow::Resul
     if let Some(stdin) = io.stdin.take().filter(|_| interactive) {
         tokio::spawn(feed(stdin));
     }
-    let to_errors = |piece: &[u8]| std::io::stderr().lock().write_all(piece);
-    let (out, errors) = tokio::join!(copy(io.stdout, to_output), copy(io.stderr, to_errors));
-    out.and(errors).context("copying the container's output")
+    let to_stderr = |chunk: &[u8]| std::io::stderr().lock().write_all(chunk);
+    let (stdout_result, stderr_result) = tokio::join!(copy(io.stdout, to_stdout), copy(io.stderr, to_stderr));
+    stdout_result.and(stderr_result).context("copying the container's output")
 }
 
-fn to_output(piece: &[u8]) -> std::io::Result<()> {
+fn to_stdout(chunk: &[u8]) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    out.write_all(piece)?;
+    out.write_all(chunk)?;
     out.flush()
 }
 
 async fn copy(
-    from: Option<impl AsyncRead + Unpin>,
+    reader: Option<impl AsyncRead + Unpin>,
     write: impl Fn(&[u8]) -> std::io::Result<()>,
 ) -> std::io::Result<()> {
-    let Some(mut from) = from else { return Ok(()) };
+    let Some(mut reader) = reader else { return Ok(()) };
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        match from.read(&mut buffer).await? {
+        match reader.read(&mut buffer).await? {
             0 => return Ok(()),
             count => write(&buffer[..count])?,
         }
@@ -52,19 +52,19 @@ async fn copy(
 
 /// Copies stdin to the program until EOF. It reads on a separate thread, because a read cannot be cancelled and must
 /// not delay exit.
-pub async fn feed(mut to: impl AsyncWrite + Unpin) {
-    let (send, mut typed) = mpsc::channel::<Vec<u8>>(8);
+pub async fn feed(mut writer: impl AsyncWrite + Unpin) {
+    let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(8);
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count) = stdin.read(&mut buffer)
             && count > 0
-            && send.blocking_send(buffer[..count].to_vec()).is_ok()
+            && sender.blocking_send(buffer[..count].to_vec()).is_ok()
         {}
     });
 
-    while let Some(piece) = typed.recv().await {
-        if to.write_all(&piece).await.is_err() {
+    while let Some(chunk) = receiver.recv().await {
+        if writer.write_all(&chunk).await.is_err() {
             return;
         }
     }

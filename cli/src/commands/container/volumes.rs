@@ -63,13 +63,13 @@ impl Volume {
             _ => bail!("expected [SOURCE:]TARGET[:OPTIONS]"),
         };
         let kind = if source.contains('/') || source.starts_with('.') { "bind" } else { "volume" };
-        Volume::new(kind, source, target)?.with(options.split(',').map(pair))
+        Volume::new(kind, source, target)?.with_options(options.split(',').map(pair))
     }
 
     /// Parses `--tmpfs TARGET[:OPTIONS]`.
     pub fn of_tmpfs_flag(text: &str) -> anyhow::Result<Volume> {
         let (target, options) = text.split_once(':').unwrap_or((text, ""));
-        Volume::new("tmpfs", "", target)?.with(options.split(',').map(pair))
+        Volume::new("tmpfs", "", target)?.with_options(options.split(',').map(pair))
     }
 
     /// Parses `--mount type=TYPE,source=SOURCE,target=TARGET`. Unlike `-v`, it creates no host directory.
@@ -83,20 +83,20 @@ impl Volume {
 
         let volume = Volume::new(kind, source, target)?;
         ensure!(volume.kind != Kind::Bind || volume.mount.source.exists(), "the source {source} does not exist");
-        volume.with(options.into_iter())
+        volume.with_options(options.into_iter())
     }
 
-    fn with<'t>(mut self, options: impl Iterator<Item = (&'t str, &'t str)>) -> anyhow::Result<Volume> {
+    fn with_options<'t>(mut self, options: impl Iterator<Item = (&'t str, &'t str)>) -> anyhow::Result<Volume> {
         for (key, value) in options {
-            let is_on = || match value.to_ascii_lowercase().as_str() {
+            let is_enabled = || match value.to_ascii_lowercase().as_str() {
                 "" | "true" | "1" => Ok(true),
                 "false" | "0" => Ok(false),
                 _ => bail!("{key}={value} is neither true nor false"),
             };
 
             match (if key == "bind-propagation" { value } else { key }, &mut self.kind) {
-                ("ro" | "readonly", _) => self.mount.read_only = is_on()?,
-                ("nocopy" | "volume-nocopy", _) => self.no_copy = is_on()?,
+                ("ro" | "readonly", _) => self.mount.read_only = is_enabled()?,
+                ("nocopy" | "volume-nocopy", _) => self.no_copy = is_enabled()?,
                 ("exec" | "noexec", _) => self.mount.no_exec = key == "noexec",
                 ("suid" | "nosuid", _) => self.mount.no_suid = key == "nosuid",
                 ("noatime", _) => self.mount.no_atime = true,
@@ -121,12 +121,12 @@ fn pair(option: &str) -> (&str, &str) {
     option.split_once('=').unwrap_or((option, ""))
 }
 
-/// The mounts of one container with their places on the host, parents first.
+/// The mounts of one container with their host paths, parents first.
 pub struct Volumes(Vec<Volume>);
 
 impl Volumes {
-    /// `named` is the directory of named volumes, and `container_dir` is one that is removed with the container.
-    pub fn new(mut volumes: Vec<Volume>, named: &Path, container_dir: &Path) -> anyhow::Result<Volumes> {
+    /// `named_dir` is the directory of named volumes, and `container_dir` is one that is removed with the container.
+    pub fn new(mut volumes: Vec<Volume>, named_dir: &Path, container_dir: &Path) -> anyhow::Result<Volumes> {
         volumes.sort_by_key(|volume| PathBuf::from(&volume.mount.target));
         if let Some(pair) =
             volumes.windows(2).find(|pair| pair[0].mount.target == pair[1].mount.target && pair[0] != pair[1])
@@ -137,7 +137,7 @@ impl Volumes {
         for (index, volume) in volumes.iter_mut().enumerate() {
             match &volume.kind {
                 Kind::Bind => {}
-                Kind::Named(name) => volume.mount.source = named.join(name),
+                Kind::Named(name) => volume.mount.source = named_dir.join(name),
                 Kind::Anonymous | Kind::Tmpfs { .. } => {
                     volume.mount.source = container_dir.join(format!("own-volume-{index}"))
                 }

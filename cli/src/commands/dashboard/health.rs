@@ -40,19 +40,21 @@ async fn doctor(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure
 async fn certificates(State(upstream): State<Upstream>) -> Result<Json<Value>, Failure> {
     detached(move || async move {
         let api = upstream.api();
-        let left = |certificate| CertPair { certificate, key: String::new() }.seconds_left().context("cannot parse it");
+        let seconds_left =
+            |certificate| CertPair { certificate, key: String::new() }.seconds_left().context("cannot parse it");
         let mut entries: Vec<_> =
-            split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", left(pem))).collect();
-        entries.extend(api.certificate().map(|pem| entry("user", "", left(pem.to_owned()))));
+            split_certificates(&api.ca).into_iter().map(|pem| entry("ca", "", seconds_left(pem))).collect();
+        entries.extend(api.certificate().map(|pem| entry("user", "", seconds_left(pem.to_owned()))));
 
         let members = with_timeout(api.members()).await.unwrap_or_default();
         let servers = members.iter().map(|member| async {
-            entry("server", &member.name, with_timeout(of_server(&api.ca, &member.api_addr)).await)
+            entry("server", &member.name, with_timeout(server_seconds_left(&api.ca, &member.api_addr)).await)
         });
         entries.extend(futures_util::future::join_all(servers).await);
 
         let nodes = node_names(&api).await.unwrap_or_default();
-        let nodes = nodes.iter().map(|node| async { entry("node", node, with_timeout(of_node(&api, node)).await) });
+        let nodes =
+            nodes.iter().map(|node| async { entry("node", node, with_timeout(node_seconds_left(&api, node)).await) });
         entries.extend(futures_util::stream::iter(nodes).buffered(CONCURRENCY).collect::<Vec<_>>().await);
         Ok(Json(Value::from(entries)))
     })
@@ -71,7 +73,7 @@ async fn with_timeout<T>(request: impl Future<Output = anyhow::Result<T>>) -> an
 }
 
 /// Reads the serving certificate from a TLS handshake.
-async fn of_server(ca: &str, address: &str) -> anyhow::Result<i64> {
+async fn server_seconds_left(ca: &str, address: &str) -> anyhow::Result<i64> {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(skiff_identity::client(ca, None)?));
     let tcp = tokio::net::TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
     let tls = connector.connect(skiff_identity::server_name(), tcp).await?;
@@ -80,7 +82,7 @@ async fn of_server(ca: &str, address: &str) -> anyhow::Result<i64> {
 }
 
 /// Reads the earlier expiry of the client and the serving certificate from the node's metrics.
-async fn of_node(api: &Api, node: &str) -> anyhow::Result<i64> {
+async fn node_seconds_left(api: &Api, node: &str) -> anyhow::Result<i64> {
     let body = api.stream(&format!("/api/v1/nodes/{node}/proxy/metrics"), "*/*").await?.collect().await?.to_bytes();
     let seconds = |line: &str| {
         let (_, value) = line.strip_prefix("kubelet_certificate_manager_")?.split_once("_ttl_seconds ")?;

@@ -58,16 +58,16 @@ async fn measure(
         let api = upstream.api();
         let rows = drill::predict(&api, &node).await?;
         let measured = drill::measure(&api, &node, &rows, seconds).await?;
-        Ok(Json(rows.iter().zip(measured).map(|(row, took)| impact(row, took)).collect::<Value>()))
+        Ok(Json(rows.iter().zip(measured).map(|(row, recovery_time)| impact(row, recovery_time)).collect::<Value>()))
     })
     .await
 }
 
-fn impact(row: &Row, took: Option<Duration>) -> Value {
+fn impact(row: &Row, recovery_time: Option<Duration>) -> Value {
     let pod = row.pod.to_string();
     match &row.outcome {
         PodOutcome::Moves(node, seconds) => {
-            let measured = took.map(|took| took.as_millis() as u64);
+            let measured = recovery_time.map(|recovery_time| recovery_time.as_millis() as u64);
             json!({"pod": pod, "node": node, "predictedMs": seconds * 1000, "measuredMs": measured})
         }
         PodOutcome::Down(reason) => json!({"pod": pod, "reason": reason.to_string()}),

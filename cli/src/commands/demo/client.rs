@@ -119,15 +119,15 @@ impl<'a> DemoClient<'a> {
         }
     }
 
-    /// Polls until `done` returns true and returns the elapsed time. Errors, as during a failover, are retried.
+    /// Polls until `is_done` returns true and returns the elapsed time. Errors, as during a failover, are retried.
     pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
         &self,
         description: &str,
-        most: Duration,
-        done: impl Fn() -> F,
+        timeout: Duration,
+        is_done: impl Fn() -> F,
     ) -> anyhow::Result<Duration> {
-        let poller = Poller::new(self.pause, most);
-        let check = || tokio::time::timeout(Duration::from_secs(2), done());
+        let poller = Poller::new(self.pause, timeout);
+        let check = || tokio::time::timeout(Duration::from_secs(2), is_done());
 
         let detail = match poller.repeat(check, |state| matches!(state, Ok(Ok(true)))).await {
             Ok(Ok(true)) => return Ok(poller.elapsed()),
@@ -135,6 +135,6 @@ impl<'a> DemoClient<'a> {
             Ok(Err(error)) => format!(": {error:#}"),
             Err(_) => ": the API did not respond".into(),
         };
-        bail!("timed out after {} s waiting until {description}{detail}", most.as_secs())
+        bail!("timed out after {} s waiting until {description}{detail}", timeout.as_secs())
     }
 }

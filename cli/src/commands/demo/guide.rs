@@ -30,7 +30,7 @@ impl Guide {
         Ok(())
     }
 
-    /// Shows the next caption at once, for a step that is already under way.
+    /// Shows the next caption at once, for a step that is already in progress.
     pub fn caption(&self, text: &str) {
         if let Some((_, caption)) = &self.0 {
             caption.send_modify(|caption| (caption.step, caption.text) = (caption.step + 1, text.into()));

@@ -51,10 +51,10 @@ pub struct DemoArgs {
 pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     sudo::become_root()?;
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let dir =
         args.dir.clone().unwrap_or_else(|| std::env::temp_dir().join(format!("skiff-demo-{}", std::process::id())));
-    let shape = ClusterSpec {
+    let spec = ClusterSpec {
         dir,
         servers: 3,
         agents: 3,
@@ -65,13 +65,13 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     };
 
     report::step("three servers and three agents, each a process in a separate network namespace");
-    let cluster = LocalCluster::start(&shape).await?;
+    let cluster = LocalCluster::start(&spec).await?;
     let mut report = DemoReport::new(!args.no_time_limits);
-    report.time("cluster of 3 servers and 3 agents ready", begun.elapsed(), None);
+    report.time("cluster of 3 servers and 3 agents ready", started_at.elapsed(), None);
 
     let mut guide = Guide::default();
     let mut is_interrupted = false;
-    let play = async {
+    let scenario = async {
         if args.dashboard {
             guide.open(cluster.api.clone(), &args.serve).await?;
         }
@@ -84,26 +84,26 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
             run_steps(&cluster, &guide, &mut report).await
         }
     };
-    let played = tokio::select! {
-        played = play => played,
+    let outcome = tokio::select! {
+        outcome = scenario => outcome,
         _ = tokio::signal::ctrl_c() => {
             is_interrupted = true;
             Err(anyhow::anyhow!("interrupted"))
         }
     };
 
-    let last_caption = match &played {
+    let last_caption = match &outcome {
         Ok(()) => {
             "That was the demo. The Timeline page has the duration of every step. Ctrl-C in the terminal ends it."
         }
         Err(_) => "A step of the demo failed. The terminal shows why, and Ctrl-C there ends the demo.",
     };
-    if let Err(error) = played {
+    if let Err(error) = outcome {
         report.aborted(&format!("{error:#}"));
     }
     report.time(
         "total demo time",
-        begun.elapsed(),
+        started_at.elapsed(),
         (!args.dashboard && !args.storage).then_some(Duration::from_secs(90)),
     );
     if !is_interrupted {
@@ -126,14 +126,14 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
 
 /// Copies the process logs next to the cluster directory before it is removed.
 fn save_logs(dir: &std::path::Path) {
-    let to = dir.with_extension("logs");
-    let _ = std::fs::create_dir_all(&to);
+    let log_dir = dir.with_extension("logs");
+    let _ = std::fs::create_dir_all(&log_dir);
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.path().extension().is_some_and(|extension| extension == "log") {
-            let _ = std::fs::copy(entry.path(), to.join(entry.file_name()));
+            let _ = std::fs::copy(entry.path(), log_dir.join(entry.file_name()));
         }
     }
-    outln!("the logs are in {}", to.display());
+    outln!("the logs are in {}", log_dir.display());
 }
 
 async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {

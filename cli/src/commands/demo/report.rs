@@ -10,7 +10,7 @@ pub fn step(text: &str) {
 struct Row {
     label: String,
     measured: String,
-    wanted: String,
+    expected: String,
     passed: bool,
 }
 
@@ -25,26 +25,26 @@ impl DemoReport {
         DemoReport { lines: Vec::new(), has_time_limits }
     }
 
-    fn add(&mut self, label: &str, measured: String, wanted: String, passed: bool) {
+    fn add(&mut self, label: &str, measured: String, expected: String, passed: bool) {
         outln!(
             "    {} {label}: {measured}{}",
             if passed { "ok  " } else { "FAIL" },
-            if passed { String::new() } else { format!(" (wanted: {wanted})") }
+            if passed { String::new() } else { format!(" (wanted: {expected})") }
         );
-        self.lines.push(Row { label: label.to_owned(), measured, wanted, passed });
+        self.lines.push(Row { label: label.to_owned(), measured, expected, passed });
     }
 
     /// Records a duration with an optional upper limit.
-    pub fn time(&mut self, label: &str, took: Duration, most: Option<Duration>) {
-        let most = most.filter(|_| self.has_time_limits);
+    pub fn time(&mut self, label: &str, duration: Duration, limit: Option<Duration>) {
+        let limit = limit.filter(|_| self.has_time_limits);
         let seconds = |duration: Duration| format!("{:.2} s", duration.as_secs_f64());
-        let wanted = most.map_or(String::new(), |limit| format!("at most {}", seconds(limit)));
-        self.add(label, seconds(took), wanted, most.is_none_or(|limit| took <= limit));
+        let expected = limit.map_or(String::new(), |limit| format!("at most {}", seconds(limit)));
+        self.add(label, seconds(duration), expected, limit.is_none_or(|limit| duration <= limit));
     }
 
-    /// Records a count that must equal `wanted`.
-    pub fn exactly(&mut self, label: &str, measured: u64, wanted: u64) {
-        self.add(label, measured.to_string(), wanted.to_string(), measured == wanted);
+    /// Records a count that must equal `expected`.
+    pub fn exactly(&mut self, label: &str, measured: u64, expected: u64) {
+        self.add(label, measured.to_string(), expected.to_string(), measured == expected);
     }
 
     /// Records a count without a check.
@@ -75,8 +75,8 @@ impl DemoReport {
         }
 
         outln!();
-        for Row { label, measured, wanted, .. } in &failed {
-            outln!("{label}: {measured} (wanted: {wanted})   <-- FAILED");
+        for Row { label, measured, expected, .. } in &failed {
+            outln!("{label}: {measured} (wanted: {expected})   <-- FAILED");
         }
         outln!(
             "Next: on a busy machine, pass --no-time-limits. --keep leaves the cluster and its logs for inspection."

@@ -39,30 +39,35 @@ impl Traffic {
 /// Sums the requests between two Unix times in milliseconds. A failure counts at its start time, so a timeout that
 /// started before a recovery is not attributed to the time after it.
 pub async fn between(demo: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
-    let mut sum = Traffic::default();
+    let mut total = Traffic::default();
     for client in CLIENTS {
         for line in demo.log(client).await?.lines() {
             let Ok(line) = skiff_json::from_str::<Value>(line) else { continue };
-            let within = |at: u64| (from_ms..=to_ms).contains(&at);
+            let is_in_window = |time_ms: u64| (from_ms..=to_ms).contains(&time_ms);
 
             let failed = line["failed_begun_ms"].as_array().into_iter().flatten().filter_map(Value::as_u64);
-            let failed: Vec<_> = failed.filter(|begun| within(*begun)).map(|begun| begun - from_ms).collect();
-            sum.failed += failed.len() as u64;
-            for at in &failed {
-                sum.failed_ms = Some(sum.failed_ms.map_or((*at, *at), |(first, last)| (first.min(*at), last.max(*at))));
+            let failed: Vec<_> =
+                failed.filter(|start_ms| is_in_window(*start_ms)).map(|start_ms| start_ms - from_ms).collect();
+            total.failed += failed.len() as u64;
+            for time_ms in &failed {
+                total.failed_ms = Some(
+                    total
+                        .failed_ms
+                        .map_or((*time_ms, *time_ms), |(first, last)| (first.min(*time_ms), last.max(*time_ms))),
+                );
             }
             if !failed.is_empty() {
-                add(&mut sum.errors, &line["errors"]);
+                add(&mut total.errors, &line["errors"]);
             }
 
-            if within(line["at_ms"].as_u64().unwrap_or(0)) {
-                sum.ok += line["ok"].as_u64().unwrap_or(0);
-                sum.slowest_ms = sum.slowest_ms.max(line["slowest_ms"].as_u64().unwrap_or(0));
-                add(&mut sum.by, &line["by"]);
+            if is_in_window(line["at_ms"].as_u64().unwrap_or(0)) {
+                total.ok += line["ok"].as_u64().unwrap_or(0);
+                total.slowest_ms = total.slowest_ms.max(line["slowest_ms"].as_u64().unwrap_or(0));
+                add(&mut total.by, &line["by"]);
             }
         }
     }
-    Ok(sum)
+    Ok(total)
 }
 
 fn add(sum: &mut BTreeMap<String, u64>, counts: &Value) {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone)]
 pub struct AckedWrite {
     pub name: String,
-    pub begun: Instant,
+    pub started_at: Instant,
     pub acknowledged: Instant,
 }
 
@@ -31,14 +31,14 @@ impl Writer {
 
         let api = cluster.api.clone();
         let stopped = stop.clone();
-        let list = acknowledged.clone();
+        let writes = acknowledged.clone();
         let prefix = prefix.to_owned();
         let task = tokio::spawn(async move {
             let mut number = 0;
             while !stopped.load(Ordering::Relaxed) {
                 let name = format!("{prefix}-{number}");
                 number += 1;
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 let object = json!({
                     "apiVersion": "v1", "kind": "ConfigMap",
                     "metadata": {"name": name, "labels": {"writer": prefix}}, "data": {"n": name},
@@ -46,7 +46,7 @@ impl Writer {
 
                 let write = api.post("/api/v1/namespaces/default/configmaps", &object);
                 match tokio::time::timeout(Duration::from_secs(5), write).await {
-                    Ok(Ok(_)) => list.lock().push(AckedWrite { name, begun, acknowledged: Instant::now() }),
+                    Ok(Ok(_)) => writes.lock().push(AckedWrite { name, started_at, acknowledged: Instant::now() }),
                     _ => tokio::time::sleep(Duration::from_millis(5)).await,
                 }
             }
@@ -60,12 +60,12 @@ impl Writer {
 
     /// Returns when the first write started after `moment` was acknowledged. Earlier writes may have committed before
     /// `moment`.
-    pub async fn next_after(&self, moment: Instant, most: Duration) -> anyhow::Result<Instant> {
+    pub async fn next_after(&self, moment: Instant, timeout: Duration) -> anyhow::Result<Instant> {
         loop {
-            if let Some(write) = self.acknowledged().iter().find(|write| write.begun > moment) {
+            if let Some(write) = self.acknowledged().iter().find(|write| write.started_at > moment) {
                 return Ok(write.acknowledged);
             }
-            anyhow::ensure!(moment.elapsed() < most, "no write was acknowledged within {} s", most.as_secs());
+            anyhow::ensure!(moment.elapsed() < timeout, "no write was acknowledged within {} s", timeout.as_secs());
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }

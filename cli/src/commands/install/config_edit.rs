@@ -54,9 +54,9 @@ fn set(lines: &mut Vec<String>, key: &str, value: &Value) {
     let end = start + 1 + last.map_or(0, |(index, _)| index + 1);
 
     let commented = lines[start..end].iter().filter(|line| line.contains('#'));
-    let kept: Vec<_> =
+    let comments: Vec<_> =
         commented.map(|line| if is_comment(line) { line.clone() } else { format!("# {line}") }).collect();
-    lines.splice(start..end, kept.into_iter().chain([line(key, value)]));
+    lines.splice(start..end, comments.into_iter().chain([line(key, value)]));
 }
 
 pub fn line(key: &str, value: &Value) -> String {
@@ -70,8 +70,8 @@ fn yaml(value: &Value) -> String {
         Value::String(text)
             if text.chars().all(|character| character.is_ascii_alphanumeric() || "/._-=:".contains(character)) =>
         {
-            let read = serde_yaml::from_str::<Value>(text).unwrap_or_default();
-            let is_plain = read == *value || read.as_u64().is_some_and(|number| number.to_string() == *text);
+            let parsed = serde_yaml::from_str::<Value>(text).unwrap_or_default();
+            let is_plain = parsed == *value || parsed.as_u64().is_some_and(|number| number.to_string() == *text);
             if is_plain { text.clone() } else { value.to_string() }
         }
         _ => value.to_string(),

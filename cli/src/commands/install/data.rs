@@ -71,20 +71,20 @@ impl Data {
     pub fn kill_pods(&self) -> anyhow::Result<()> {
         let recorded = std::fs::read(self.dir.join("agent/run/cgroup.json")).ok();
         let recorded: Option<Vec<Cgroup>> = recorded.and_then(|text| skiff_json::from_slice(&text).ok());
-        let default =
+        let default_trees =
             || Cgroup::base().map(|base| base.child(self.cgroup.trim_start_matches('/'))).into_iter().collect();
 
-        for tree in recorded.unwrap_or_else(default) {
-            let children = tree.dirs.iter().flat_map(|(_, dir)| entries(dir));
+        for cgroup in recorded.unwrap_or_else(default_trees) {
+            let children = cgroup.dirs.iter().flat_map(|(_, dir)| entries(dir));
             let names: BTreeSet<_> =
                 children.filter_map(|child| Some(child.file_name()?.to_str()?.to_owned())).collect();
-            let is_ours = |name: &&String| {
+            let is_pod_cgroup = |name: &&String| {
                 name.starts_with("pod-") || ["burstable", "besteffort", "helpers"].contains(&name.as_str())
             };
-            for name in names.iter().filter(is_ours) {
-                tree.child(name).destroy()?;
+            for name in names.iter().filter(is_pod_cgroup) {
+                cgroup.child(name).destroy()?;
             }
-            for (_, dir) in &tree.dirs {
+            for (_, dir) in &cgroup.dirs {
                 remove_if_empty(dir);
             }
         }
@@ -116,11 +116,11 @@ impl Data {
         // Unmounting one mount may propagate to others, or uncover them.
         loop {
             let all_mounts = mounts::read()?;
-            let is_ours = |mount: &&mounts::Mount| {
+            let should_unmount = |mount: &&mounts::Mount| {
                 let is_volume = volume_dirs.iter().any(|parent| mount.point.starts_with(parent));
                 is_volume || mount.point == dir && mount.is_self_bind(&all_mounts) && !is_used_by_kubelet(&dir)
             };
-            let Some(mount) = all_mounts.iter().rev().find(is_ours) else { break };
+            let Some(mount) = all_mounts.iter().rev().find(should_unmount) else { break };
 
             // A lazy unmount does not wait for an NFS server that is gone.
             umount2(&mount.point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
@@ -144,7 +144,8 @@ impl Data {
 
         if let Some(storage) = self.storage() {
             Remover::new(&[])?.remove(&storage.run)?;
-            keep.extend((!purge && storage.has_daemons()).then(|| self.dir.join("agent/storage")));
+            let keeps_storage = !purge && storage.has_daemons();
+            keep.extend(keeps_storage.then(|| self.dir.join("agent/storage")));
         }
 
         if !purge {
@@ -194,10 +195,14 @@ impl Data {
         for log_dir in entries(&self.dir.join("logs")) {
             let shared = pods.join(log_dir.file_name().unwrap_or_default());
             // One of the two is a link to the other.
-            let is_link = log_dir.read_link().is_ok_and(|to| to == shared);
-            if is_link || shared.read_link().is_ok_and(|to| to == log_dir) {
-                let of_pod = links.iter().filter(|link| link.read_link().is_ok_and(|to| to.starts_with(&shared)));
-                of_pod.chain([&shared]).chain(is_link.then_some(&log_dir)).try_for_each(|path| remover.remove(path))?;
+            let is_link = log_dir.read_link().is_ok_and(|target| target == shared);
+            if is_link || shared.read_link().is_ok_and(|target| target == log_dir) {
+                let pod_links =
+                    links.iter().filter(|link| link.read_link().is_ok_and(|target| target.starts_with(&shared)));
+                pod_links
+                    .chain([&shared])
+                    .chain(is_link.then_some(&log_dir))
+                    .try_for_each(|path| remover.remove(path))?;
             }
         }
         [pods, containers].into_iter().for_each(remove_if_empty);
@@ -220,8 +225,10 @@ impl Data {
         let expand = |path: PathBuf| if is_part(&path) { entries(&path) } else { vec![path] };
         let mut paths: Vec<_> = entries(&self.dir).into_iter().flat_map(expand).collect();
         paths.retain(|path| !path.ends_with(data_format::FILE));
-        paths
-            .extend((!self.backups().is_empty() && !paths.contains(&self.backup_dir)).then(|| self.backup_dir.clone()));
+
+        if !self.backups().is_empty() && !paths.contains(&self.backup_dir) {
+            paths.push(self.backup_dir.clone());
+        }
         paths
     }
 }

@@ -40,7 +40,7 @@ impl Mount {
     /// Whether this binds a directory onto itself, as the agent does to share the kubelet directory.
     pub fn is_self_bind(&self, all_mounts: &[Mount]) -> bool {
         all_mounts.iter().filter(|parent| parent.id == self.parent && parent.device == self.device).any(|parent| {
-            self.point.strip_prefix(&parent.point).is_ok_and(|below| parent.root.join(below) == self.root)
+            self.point.strip_prefix(&parent.point).is_ok_and(|relative| parent.root.join(relative) == self.root)
         })
     }
 }
@@ -61,12 +61,12 @@ impl Remover {
     }
 
     fn remove_resolved(&self, path: &Path) -> anyhow::Result<()> {
-        let Ok(found) = path.symlink_metadata() else { return Ok(()) };
-        let removed = if self.keep.iter().any(|kept| kept == path) {
+        let Ok(metadata) = path.symlink_metadata() else { return Ok(()) };
+        let removed = if self.keep.iter().any(|protected| protected == path) {
             Ok(())
-        } else if !found.is_dir() {
+        } else if !metadata.is_dir() {
             fs::remove_file(path)
-        } else if self.keep.iter().any(|kept| kept.starts_with(path)) {
+        } else if self.keep.iter().any(|protected| protected.starts_with(path)) {
             entries(path).iter().try_for_each(|entry| self.remove_resolved(entry))?;
             remove_if_empty(path);
             Ok(())
@@ -81,13 +81,13 @@ impl Remover {
         let path = resolve_parent(path);
         match path.symlink_metadata() {
             _ if self.keep.contains(&path) => {}
-            Ok(found) if found.is_dir() => {
+            Ok(metadata) if metadata.is_dir() => {
                 for entry in &entries(&path) {
                     self.prune(entry);
                 }
                 remove_if_empty(&path);
             }
-            Ok(found) if found.len() == 0 => {
+            Ok(metadata) if metadata.len() == 0 => {
                 let _ = fs::remove_file(&path);
             }
             _ => {}

@@ -44,7 +44,7 @@ impl Plan {
         let before = read(DEFAULT_PATH.as_ref())?;
         let file = before.as_deref().unwrap_or_default();
         let installed = Settings::with_file(role, file).context(DEFAULT_PATH)?;
-        let config = config_edit::merge(file, &spelled_as_in(&installed, new_keys))?.into_bytes();
+        let config = config_edit::merge(file, &with_installed_aliases(&installed, new_keys))?.into_bytes();
         let settings = Settings::with_file(role, &config)?;
 
         let unit = Unit::read(role.unit())?;
@@ -59,7 +59,7 @@ impl Plan {
         let is_package = systemd::has_package() && is_same_file(RUNNING_BINARY.as_ref(), PACKAGE_BINARY.as_ref());
         let mut files = unit_changes(is_package)?;
         files.extend(data_changes(&settings, was_installed)?);
-        let reloads = unit.needs_reload || !files.is_empty();
+        let needs_reload = unit.needs_reload || !files.is_empty();
 
         let is_changed = before.as_ref() != Some(&config);
         if is_changed || std::fs::metadata(DEFAULT_PATH).is_ok_and(|file| file.mode() & 0o777 != 0o600) {
@@ -67,14 +67,14 @@ impl Plan {
         }
 
         let has_new_unit = unit.needs_reload || files.iter().any(|file| file.path.ends_with(role.unit()));
-        let restarts = is_changed || has_new_unit || is_outdated(&unit, role);
+        let needs_restart = is_changed || has_new_unit || is_outdated(&unit, role);
         let mut enable = Vec::new();
         let mut start = Vec::new();
-        enable.extend((reloads || !unit.is_enabled).then_some(role.unit()));
-        start.extend(restarts.then_some(role.unit()));
+        enable.extend((needs_reload || !unit.is_enabled).then_some(role.unit()));
+        start.extend(needs_restart.then_some(role.unit()));
         if settings.runs_pods() {
             let shutdown = Unit::read(SHUTDOWN_UNIT)?;
-            enable.extend((reloads || !shutdown.is_enabled).then_some(SHUTDOWN_UNIT));
+            enable.extend((needs_reload || !shutdown.is_enabled).then_some(SHUTDOWN_UNIT));
             start.extend((!shutdown.is_active).then_some(SHUTDOWN_UNIT));
         }
 
@@ -98,12 +98,12 @@ impl Plan {
 fn check_other_role(role: Role) -> anyhow::Result<()> {
     for other in Role::ALL.into_iter().filter(|other| *other != role) {
         let is_installed = Unit::read(other.unit())?.is_in_use();
-        ensure!(!is_installed, "{}", other_role(other, other.unit()));
+        ensure!(!is_installed, "{}", other_role_message(other, other.unit()));
     }
     Ok(())
 }
 
-fn other_role(role: Role, evidence: &str) -> String {
+fn other_role_message(role: Role, evidence: &str) -> String {
     let description = if role == Role::Server { "a server" } else { "an agent" };
     format!("this machine is already {description} ({evidence}); to change its role, run `skiff uninstall` first")
 }
@@ -111,7 +111,7 @@ fn other_role(role: Role, evidence: &str) -> String {
 /// The environment file takes precedence over the configuration file, so it must not contradict a flag.
 fn check_env_file(role: Role, new_keys: &Keys) -> anyhow::Result<()> {
     for (key, value) in role.env_keys()? {
-        if key == "config" || new_keys.get(&key).is_some_and(|wanted| !config_edit::is_same(wanted, &value)) {
+        if key == "config" || new_keys.get(&key).is_some_and(|new_value| !config_edit::is_same(new_value, &value)) {
             let file = role.env_file();
             bail!("{} sets --{key}, which takes precedence over {DEFAULT_PATH}; remove it there first", file.display());
         }
@@ -120,7 +120,7 @@ fn check_env_file(role: Role, new_keys: &Keys) -> anyhow::Result<()> {
 }
 
 /// Uses a flag's alias as its key if the file does.
-fn spelled_as_in(installed: &Settings, new_keys: Keys) -> Keys {
+fn with_installed_aliases(installed: &Settings, new_keys: Keys) -> Keys {
     let command = installed.role.command();
     let alias = |key: &str| {
         let aliases = command.get_arguments().find(|arg| arg.get_long() == Some(key))?.get_all_aliases()?;
@@ -130,30 +130,32 @@ fn spelled_as_in(installed: &Settings, new_keys: Keys) -> Keys {
 }
 
 /// Rejects settings that would abandon the machine's identity in its cluster.
-fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> anyhow::Result<()> {
-    let old = installed.data_dir();
-    let new = wanted.data_dir();
-    if let Some(notice) = crate::machine_name::duplicate_notice(&new) {
+fn check_data(installed: &Settings, requested_settings: &Settings, is_installed: bool) -> anyhow::Result<()> {
+    let old_dir = installed.data_dir();
+    let new_dir = requested_settings.data_dir();
+    if let Some(notice) = crate::machine_name::duplicate_notice(&new_dir) {
         bail!(notice);
     }
 
-    if is_installed && Role::of_data(&old).is_some() {
+    if is_installed && Role::of_data(&old_dir).is_some() {
         ensure!(
-            old == new || old.canonicalize().ok() == new.canonicalize().ok(),
+            old_dir == new_dir || old_dir.canonicalize().ok() == new_dir.canonicalize().ok(),
             "Skiff is installed with the data directory {}; to change it, stop the service, move the directory and set \
              data-dir in {DEFAULT_PATH}, or run `skiff uninstall` first",
-            old.display()
+            old_dir.display()
         );
         let name = installed.name();
-        let is_renamed =
-            wanted.given_name().is_some_and(|requested| requested != name) && old.join("agent/node.crt").exists();
+        let is_renamed = requested_settings.given_name().is_some_and(|requested| requested != name)
+            && old_dir.join("agent/node.crt").exists();
         ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
     }
 
-    match Role::of_data(&new) {
+    match Role::of_data(&new_dir) {
         // Only the node's part remains of a server whose data is missing or was set aside.
         Some(Role::Agent) if is_installed && crate::missing_data::location_file("server").exists() => Ok(()),
-        Some(role) if role != wanted.role => bail!(other_role(role, &format!("its data is in {}", new.display()))),
+        Some(role) if role != requested_settings.role => {
+            bail!(other_role_message(role, &format!("its data is in {}", new_dir.display())))
+        }
         _ => Ok(()),
     }
 }
@@ -162,14 +164,16 @@ fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> an
 fn check_token(settings: &Settings) -> anyhow::Result<()> {
     let role = settings.role;
     let is_new = Role::of_data(&settings.data_dir()) != Some(role);
-    let joins = role == Role::Agent || settings.keys.contains_key("join");
-    let create = if role == Role::Server { "skiff token create --server" } else { "skiff token create" };
+    let is_joining = role == Role::Agent || settings.keys.contains_key("join");
+    let create_command = if role == Role::Server { "skiff token create --server" } else { "skiff token create" };
 
     match settings.get("token").map(|token| token.parse::<Token>()).transpose().context("--token")? {
-        None if is_new && joins => bail!("joining a cluster needs --token; run `{create}` on a server"),
-        Some(_) if is_new && !joins => bail!("--token needs --join; without it, the server would create a new cluster"),
+        None if is_new && is_joining => bail!("joining a cluster needs --token; run `{create_command}` on a server"),
+        Some(_) if is_new && !is_joining => {
+            bail!("--token needs --join; without it, the server would create a new cluster")
+        }
         Some(token) if is_new && role == Role::Server && token.role != skiff_identity::Role::Server => {
-            bail!("this token is for agents; run `{create}` on a server")
+            bail!("this token is for agents; run `{create_command}` on a server")
         }
         _ => Ok(()),
     }
@@ -204,13 +208,13 @@ fn unit_changes(is_package: bool) -> anyhow::Result<Vec<FileChange>> {
 /// Makes the unit wait for the data directory's mount, and drops records that an older `skiff uninstall` left behind.
 fn data_changes(settings: &Settings, was_installed: bool) -> anyhow::Result<Vec<FileChange>> {
     let drop_in = data_location::drop_in(settings.role, &settings.data_dir());
-    let mut wanted = vec![(data_location::drop_in_path(settings.role), drop_in.map(String::into_bytes))];
+    let mut desired_files = vec![(data_location::drop_in_path(settings.role), drop_in.map(String::into_bytes))];
     if !was_installed {
-        wanted.extend(Role::ALL.map(|role| (crate::missing_data::location_file(role.name()), None)));
+        desired_files.extend(Role::ALL.map(|role| (crate::missing_data::location_file(role.name()), None)));
     }
 
     let mut changes = Vec::new();
-    for (path, after) in wanted {
+    for (path, after) in desired_files {
         let before = read(&path)?;
         if before != after {
             changes.push(FileChange { path, before, after, mode: 0o644 });
@@ -221,9 +225,9 @@ fn data_changes(settings: &Settings, was_installed: bool) -> anyhow::Result<Vec<
 
 /// Whether a unit's `ExecStart` is none that Skiff has shipped. Replacing it would drop flags such as `--data-dir`.
 fn has_own_command(unit: &str, shipped: &str) -> bool {
-    let earlier = "ExecStart=/usr/local/bin/skiff agent --server ${SERVER} $OPTIONS";
+    let legacy_command = "ExecStart=/usr/local/bin/skiff agent --server ${SERVER} $OPTIONS";
     let mut commands = unit.lines().map(str::trim).filter(|line| line.starts_with("ExecStart="));
-    commands.any(|command| command != earlier && !shipped.lines().any(|line| line == command))
+    commands.any(|command| command != legacy_command && !shipped.lines().any(|line| line == command))
 }
 
 /// Whether the service is stopped, runs another binary, or started before its files were last edited.
@@ -240,10 +244,11 @@ fn is_same_file(first: &Path, second: &Path) -> bool {
     let compare = || -> std::io::Result<bool> {
         let first_metadata = first.metadata()?;
         let second_metadata = second.metadata()?;
-        if first_metadata.len() != second_metadata.len()
-            || (first_metadata.dev(), first_metadata.ino()) == (second_metadata.dev(), second_metadata.ino())
-        {
-            return Ok(first_metadata.len() == second_metadata.len());
+        let has_same_size = first_metadata.len() == second_metadata.len();
+        let is_same_inode =
+            (first_metadata.dev(), first_metadata.ino()) == (second_metadata.dev(), second_metadata.ino());
+        if !has_same_size || is_same_inode {
+            return Ok(has_same_size);
         }
 
         let open = |path| std::fs::File::open(path).map(|file| std::io::BufReader::with_capacity(1 << 20, file));

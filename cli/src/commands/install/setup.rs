@@ -83,7 +83,7 @@ struct Options {
 
 /// `root` are the matches of the whole command line.
 pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (role, options) = match args.role {
         RoleArgs::Server(flags) => (Role::Server, flags.0),
         RoleArgs::Agent(flags) => (Role::Agent, flags.0),
@@ -96,7 +96,7 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
     );
 
     let matches = root.subcommand().and_then(|(_, install)| install.subcommand_matches(role.name())).unwrap_or(root);
-    let _turn = systemd::lock()?;
+    let _lock = systemd::lock()?;
     let plan = Plan::new(role, plan::given_keys(role, matches)?)?;
     let changes = plan.describe();
 
@@ -119,13 +119,14 @@ pub async fn install(args: InstallArgs, root: &ArgMatches) -> anyhow::Result<Exi
     if let Err(error) = outcome {
         let log = systemd::log_since(role.unit(), since);
         let log = if log.is_empty() { log } else { format!("\nThe service's last log lines:\n{}", log.trim_end()) };
-        let next = if error.is::<TimedOut>() { Ok("The service keeps trying.") } else { undo(&plan).await };
-        let next = next.map_or_else(|error| format!("Undoing the installation failed too: {error:#}"), String::from);
-        bail!("{error:#}{log}\n{next} `journalctl -u skiff-{}` shows the full log.", role.name());
+        let next_step = if error.is::<TimedOut>() { Ok("The service keeps trying.") } else { undo(&plan).await };
+        let next_step =
+            next_step.map_or_else(|error| format!("Undoing the installation failed too: {error:#}"), String::from);
+        bail!("{error:#}{log}\n{next_step} `journalctl -u skiff-{}` shows the full log.", role.name());
     }
 
     let name = plan.settings.name();
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     let unchanged = if changes.is_empty() { "; nothing was changed" } else { "" };
     outln!("the {} {name} is ready ({seconds:.2} s){unchanged}", role.name());
     if role == Role::Server {
@@ -245,19 +246,21 @@ fn set_file(path: &Path, content: Option<&[u8]>, mode: u32) -> anyhow::Result<()
 /// Replaces a file atomically and durably.
 fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> anyhow::Result<()> {
     let dir = path.parent().unwrap_or(path);
-    let unfinished = systemd::unfinished(path);
+    let temporary_path = systemd::unfinished(path);
 
     let attempt = || {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
         write(&mut file)?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()?;
         drop(file);
-        fs::rename(&unfinished, path)?;
+        fs::rename(&temporary_path, path)?;
         File::open(dir)?.sync_all()
     };
-    attempt().inspect_err(|_| drop(fs::remove_file(&unfinished))).with_context(|| format!("writing {}", path.display()))
+    attempt()
+        .inspect_err(|_| drop(fs::remove_file(&temporary_path)))
+        .with_context(|| format!("writing {}", path.display()))
 }
 
 /// The service runs, but the machine did not become ready in time.
@@ -274,7 +277,7 @@ impl std::fmt::Display for TimedOut {
 async fn wait(settings: &Settings, unit: &Unit, options: &Options) -> anyhow::Result<()> {
     let name = settings.role.unit();
     let poller = Poller::new(POLL_INTERVAL, options.timeout.unsigned_abs());
-    let mut log_read = Instant::now();
+    let mut log_read_at = Instant::now();
     // Earlier lines may be those of the previous process.
     let since = SystemTime::now();
     let step = options.progress.step("waiting until this machine is ready");
@@ -284,10 +287,10 @@ async fn wait(settings: &Settings, unit: &Unit, options: &Options) -> anyhow::Re
         ensure!(unit.started().is_some(), "{name} exited");
         let Err(reason) = outcome else { return Ok(()) };
 
-        if log_read.elapsed() > LOG_INTERVAL {
+        if log_read_at.elapsed() > LOG_INTERVAL {
             step.set_message(format!("waiting until this machine is ready: {reason:#}"));
             ensure!(!systemd::log_since(name, since).contains(AGENT_EXITED), "the agent of {name} exited");
-            log_read = Instant::now();
+            log_read_at = Instant::now();
         }
         if poller.has_expired() {
             bail!(TimedOut(format!("this machine is not ready after {:#}: {reason:#}", options.timeout)));

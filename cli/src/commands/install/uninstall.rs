@@ -42,7 +42,7 @@ pub struct UninstallArgs {
 
 pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     ensure!(nix::unistd::geteuid().is_root(), "removing a service needs root: run it with sudo");
-    let _turn = systemd::lock()?;
+    let _lock = systemd::lock()?;
     let installations = find_installations(args.data_dir.as_deref())?;
     let data: Vec<_> = installations.iter().map(Data::of).collect();
 
@@ -73,7 +73,7 @@ pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         step.set_message("leaving the cluster");
         match membership::leave(settings).await {
             Err(error) if args.force => outln!("continuing because of --force: {error:#}"),
-            left => left?,
+            result => result?,
         }
     }
 

@@ -84,34 +84,34 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let documents = documents::read_all(&options.filename, options.recursive)?;
     let api = options.cluster.api()?;
     let mut discovery = Discovery::load(&api).await?;
-    let ready = prepare(&documents, &mut discovery, &api, options.cluster.namespace.as_deref())?;
+    let batch = prepare(&documents, &mut discovery, &api, options.cluster.namespace.as_deref())?;
 
     if options.dry_run == "client" {
-        let lines = ready
+        let lines = batch
             .iter()
             .map(|resolved| format!("{}/{} read (dry run)\n", resolved.resource.qualified(), resolved.name));
         return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
     }
 
     let is_dry_run = options.dry_run == "server";
-    if ready.len() > 1 || is_dry_run {
-        dry_run_all(&api, &options, &ready).await?;
+    if batch.len() > 1 || is_dry_run {
+        dry_run_all(&api, &options, &batch).await?;
     }
     if is_dry_run {
         let lines =
-            ready.iter().map(|resolved| format!("{} serverside-applied (server dry run)\n", resolved.target().label));
+            batch.iter().map(|resolved| format!("{} serverside-applied (server dry run)\n", resolved.target().label));
         return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
     }
 
     let write_all = async {
-        for resolved in &ready {
+        for resolved in &batch {
             let outcome = write(&api, &options, resolved).await?;
             print_text(&format!("{} {outcome}\n", resolved.target().label))?;
         }
         Ok(())
     };
     let planned =
-        ready.iter().map(|resolved| Planned { target: resolved.target(), document: &resolved.document.value });
+        batch.iter().map(|resolved| Planned { target: resolved.target(), document: &resolved.document.value });
     options.waiting.deploy(&api, planned.collect(), write_all).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -140,10 +140,10 @@ pub(crate) async fn changes(
 ) -> anyhow::Result<Vec<Change>> {
     let options = Options { field_manager: FIELD_MANAGER.into(), ..Options::default() };
     let mut discovery = Discovery::load(api).await?;
-    let ready = prepare(documents, &mut discovery, api, namespace)?;
+    let batch = prepare(documents, &mut discovery, api, namespace)?;
 
     let mut changes = Vec::new();
-    for (resolved, result) in ready.iter().zip(dry_run_all(api, &options, &ready).await?) {
+    for (resolved, result) in batch.iter().zip(dry_run_all(api, &options, &batch).await?) {
         let before = read(api, resolved).await?;
         let result = match result {
             // The namespace or CRD exists already. The object may still need the new version of that CRD.
@@ -160,7 +160,7 @@ pub(crate) async fn changes(
             outcome(&options, resolved, before.as_ref(), &after)
         } else {
             let applied = changes.len();
-            let partial = |error| anyhow!("{error:#}\n{applied} of {} objects were applied", ready.len());
+            let partial = |error| anyhow!("{error:#}\n{applied} of {} objects were applied", batch.len());
             write(api, &options, resolved).await.map_err(partial)?
         };
 
@@ -177,7 +177,7 @@ fn prepare<'d>(
     documents: &'d [Document],
     discovery: &'d mut Discovery,
     api: &Api,
-    requested: Option<&str>,
+    requested_namespace: Option<&str>,
 ) -> anyhow::Result<Vec<ResolvedDocument<'d>>> {
     let definitions =
         documents.iter().map(|document| &document.value).filter(|object| object["kind"] == "CustomResourceDefinition");
@@ -186,29 +186,29 @@ fn prepare<'d>(
     }
     let discovery = &*discovery;
 
-    let mut ready = Vec::new();
+    let mut batch = Vec::new();
     let mut errors = Vec::new();
     for document in documents {
-        match prepare_one(document, discovery, &api.namespace, requested) {
-            Ok(resolved) => ready.push(resolved),
+        match prepare_one(document, discovery, &api.namespace, requested_namespace) {
+            Ok(resolved) => batch.push(resolved),
             Err((field, error)) => errors.push(format!("{}: {error:#}", document.location(field))),
         }
     }
 
-    for resolved in &mut ready {
+    for resolved in &mut batch {
         let name = format!("{}.{}", resolved.resource.plural, resolved.resource.group);
         resolved.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
     }
-    ready.sort_by_key(|resolved| resolved.has_definition);
-    if errors.is_empty() { Ok(ready) } else { bail!("{}", errors.join("\n")) }
+    batch.sort_by_key(|resolved| resolved.has_definition);
+    if errors.is_empty() { Ok(batch) } else { bail!("{}", errors.join("\n")) }
 }
 
 /// An error includes the field that it concerns.
 fn prepare_one<'d>(
     document: &'d Document,
     discovery: &'d Discovery,
-    default: &str,
-    requested: Option<&str>,
+    default_namespace: &str,
+    requested_namespace: Option<&str>,
 ) -> Result<ResolvedDocument<'d>, (&'static str, anyhow::Error)> {
     let object = &document.value;
     let resource = discovery.of_object(object).map_err(|error| ("kind", error))?;
@@ -222,18 +222,19 @@ fn prepare_one<'d>(
     };
 
     let declared = object["metadata"]["namespace"].as_str().filter(|namespace| !namespace.is_empty());
-    if let (Some(declared), Some(requested)) = (declared, requested)
-        && declared != requested
+    if let (Some(declared), Some(requested_namespace)) = (declared, requested_namespace)
+        && declared != requested_namespace
         && resource.namespaced
     {
-        let error = anyhow!("metadata.namespace is {declared:?}, but --namespace is {requested:?}; omit one of them");
+        let error =
+            anyhow!("metadata.namespace is {declared:?}, but --namespace is {requested_namespace:?}; omit one of them");
         return Err(("metadata.namespace", error));
     }
 
     Ok(ResolvedDocument {
         document,
         resource,
-        namespace: declared.unwrap_or(default).to_owned(),
+        namespace: declared.unwrap_or(default_namespace).to_owned(),
         name,
         has_definition: false,
     })
@@ -244,19 +245,19 @@ fn prepare_one<'d>(
 async fn dry_run_all(
     api: &Api,
     options: &Options,
-    ready: &[ResolvedDocument<'_>],
+    batch: &[ResolvedDocument<'_>],
 ) -> anyhow::Result<Vec<Option<Value>>> {
-    let new_namespaces: Vec<&str> = ready
+    let new_namespaces: Vec<&str> = batch
         .iter()
         .filter(|resolved| resolved.resource.kind == "Namespace")
         .map(|resolved| resolved.name.as_str())
         .collect();
     let admits_pods = |kind: &str| ["ServiceAccount", "PriorityClass", "RuntimeClass"].contains(&kind);
-    let skips_pods = ready.iter().any(|resolved| admits_pods(&resolved.resource.kind));
+    let skips_pods = batch.iter().any(|resolved| admits_pods(&resolved.resource.kind));
 
-    let mut results = vec![None; ready.len()];
+    let mut results = vec![None; batch.len()];
     let mut errors = Vec::new();
-    for (resolved, result) in ready.iter().zip(&mut results) {
+    for (resolved, result) in batch.iter().zip(&mut results) {
         let is_in_new_namespace = resolved.resource.namespaced && new_namespaces.contains(&resolved.namespace.as_str());
         if is_in_new_namespace || resolved.has_definition || (skips_pods && resolved.resource.kind == "Pod") {
             continue;
@@ -394,18 +395,19 @@ fn outcome(options: &Options, resolved: &ResolvedDocument<'_>, before: Option<&V
 /// because controllers write status and annotations concurrently.
 fn applied_parts(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
     let metadata = &object["metadata"];
-    let wanted = &document["metadata"];
+    let document_metadata = &document["metadata"];
     let content = object.as_object().into_iter().flatten();
     let content = content.filter(|(key, _)| *key != "metadata" && (*key != "status" || document.get(key).is_some()));
 
-    let named = wanted.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {
-        Some(map) => map.keys().map(|name| &metadata[key][name]).collect(),
-        None => vec![&metadata[key]],
-    });
+    let declared =
+        document_metadata.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {
+            Some(map) => map.keys().map(|name| &metadata[key][name]).collect(),
+            None => vec![&metadata[key]],
+        });
 
     // Fields removed from the document show up in the manager's managedFields.
     let owned = metadata["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
-    content.map(|(_, value)| value).chain(named).chain(owned).cloned().collect()
+    content.map(|(_, value)| value).chain(declared).chain(owned).cloned().collect()
 }
 
 #[cfg(test)]

@@ -90,18 +90,18 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     let mut has_missing = false;
-    let mut gone = Vec::new();
+    let mut deleted = Vec::new();
     for target in &targets {
         match delete(&api, &options, target).await {
             Ok(uid) => {
-                let place = if target.resource.namespaced {
+                let scope = if target.resource.namespaced {
                     format!(" from {} namespace", target.namespace)
                 } else {
                     String::new()
                 };
                 let verb = if options.force { "force deleted" } else { "deleted" };
-                print_text(&format!("{} {:?} {verb}{place}\n", target.resource.qualified(), target.name))?;
-                gone.push((target, uid));
+                print_text(&format!("{} {:?} {verb}{scope}\n", target.resource.qualified(), target.name))?;
+                deleted.push((target, uid));
             }
             Err(error) if is_missing(&error) => {
                 if !options.ignore_not_found {
@@ -114,14 +114,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 
     if options.wait {
-        let waiting = async {
-            for (target, uid) in &gone {
+        let wait_for_all = async {
+            for (target, uid) in &deleted {
                 wait_until_gone(&api, target, uid).await?;
             }
             anyhow::Ok(())
         };
-        let limit = Duration::from_secs(options.timeout.unwrap_or(u64::from(u32::MAX)));
-        tokio::time::timeout(limit, waiting).await.context("timed out waiting until the objects are gone")??;
+        let timeout = Duration::from_secs(options.timeout.unwrap_or(u64::from(u32::MAX)));
+        tokio::time::timeout(timeout, wait_for_all).await.context("timed out waiting until the objects are gone")??;
     }
     Ok(if has_missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -65,14 +65,14 @@ async fn text(api: &Api, resource: &Resource, object: &Value) -> anyhow::Result<
     page.head(object);
     match resource.kind.as_str() {
         "Pod" => pages::pod(&mut page, object),
-        "Node" => pages::node(&mut page, object, &pods_of(api, object).await?),
+        "Node" => pages::node(&mut page, object, &pods_on_node(api, object).await?),
         "Deployment" | "ReplicaSet" => pages::workload(&mut page, object),
-        "Service" => pages::service(&mut page, object, &slices_of(api, object).await?),
+        "Service" => pages::service(&mut page, object, &endpoint_slices(api, object).await?),
         "Secret" => pages::secret(&mut page, object),
         _ => page.rest(object),
     }
 
-    page.events(&events_of(api, object).await?);
+    page.events(&object_events(api, object).await?);
     Ok(page.text())
 }
 
@@ -80,12 +80,12 @@ fn items(mut list: Value) -> Vec<Value> {
     list["items"].as_array_mut().map(std::mem::take).unwrap_or_default()
 }
 
-async fn pods_of(api: &Api, node: &Value) -> anyhow::Result<Vec<Value>> {
+async fn pods_on_node(api: &Api, node: &Value) -> anyhow::Result<Vec<Value>> {
     let fields = format!("spec.nodeName={}", node["metadata"]["name"].as_str().unwrap_or_default());
     Ok(items(api.get(&format!("/api/v1/pods{}", query(&[("fieldSelector", &fields)]))).await?))
 }
 
-async fn slices_of(api: &Api, service: &Value) -> anyhow::Result<Vec<Value>> {
+async fn endpoint_slices(api: &Api, service: &Value) -> anyhow::Result<Vec<Value>> {
     let metadata = &service["metadata"];
     let labels = format!("kubernetes.io/service-name={}", metadata["name"].as_str().unwrap_or_default());
     let namespace = metadata["namespace"].as_str().unwrap_or_default();
@@ -97,7 +97,7 @@ async fn slices_of(api: &Api, service: &Value) -> anyhow::Result<Vec<Value>> {
 }
 
 /// Returns an object's events, oldest first. Events of cluster-scoped objects are in `default`.
-async fn events_of(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
+async fn object_events(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or("default");
     let name = metadata["name"].as_str().unwrap_or_default();
@@ -107,8 +107,8 @@ async fn events_of(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
 
     // A node's events may carry its name in place of its uid.
     events.retain(|event| {
-        let about = &event["involvedObject"];
-        about["uid"] == metadata["uid"] || about["uid"] == metadata["name"]
+        let involved = &event["involvedObject"];
+        involved["uid"] == metadata["uid"] || involved["uid"] == metadata["name"]
     });
     events.sort_by_key(|event| event["lastTimestamp"].as_str().unwrap_or_default().to_owned());
     Ok(events)

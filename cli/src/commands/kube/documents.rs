@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Document>> {
     let mut documents = Vec::new();
     let mut problems = Vec::new();
-    let mut take = |file: &str, text: &str| {
+    let mut parse_file = |file: &str, text: &str| {
         for parsed in manifest::parse_leniently(file, text) {
             match parsed {
                 Ok(document) => documents.push(document),
@@ -25,12 +25,12 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
         if path.as_os_str() == "-" {
             let mut bytes = Vec::new();
             std::io::stdin().read_to_end(&mut bytes).context("reading stdin")?;
-            take("stdin", &text::decode(&bytes).context("reading stdin")?);
+            parse_file("stdin", &text::decode(&bytes).context("reading stdin")?);
             continue;
         }
-        for file in files(&path, recursive)? {
+        for file in manifest_files(&path, recursive)? {
             let text = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
-            take(&file.display().to_string(), &text);
+            parse_file(&file.display().to_string(), &text);
         }
     }
 
@@ -47,7 +47,10 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
         bail!("{}", problems.join("\n"));
     }
     if documents.is_empty() {
-        bail!("no objects found in {}", paths.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", "));
+        bail!(
+            "no objects found in {}",
+            paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
+        );
     }
     Ok(documents)
 }
@@ -61,32 +64,32 @@ fn split_list(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Expands a path to manifest files.
-fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
+fn manifest_files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
     if path.starts_with("https:") || path.starts_with("http:") {
         bail!("URLs are not supported; use `curl -fsSL {}` and pipe it to -f -", path.display());
     }
-    let about = || format!("the path {:?} cannot be read", path.display().to_string());
-    if !std::fs::metadata(path).with_context(about)?.is_dir() {
+    let read_error = || format!("the path {:?} cannot be read", path.display().to_string());
+    if !std::fs::metadata(path).with_context(read_error)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
 
     let mut entries: Vec<PathBuf> = std::fs::read_dir(path)
-        .with_context(about)?
+        .with_context(read_error)?
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()?;
     entries.sort();
 
-    let mut found = Vec::new();
+    let mut manifests = Vec::new();
     for entry in entries {
-        let is_ours =
+        let is_manifest =
             entry.extension().is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json");
         if entry.is_dir() {
             if recursive {
-                found.extend(files(&entry, true)?);
+                manifests.extend(manifest_files(&entry, true)?);
             }
-        } else if is_ours {
-            found.push(entry);
+        } else if is_manifest {
+            manifests.push(entry);
         }
     }
-    Ok(found)
+    Ok(manifests)
 }

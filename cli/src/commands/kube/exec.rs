@@ -65,8 +65,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         ("stderr", flag(!options.tty)),
         ("tty", flag(options.tty)),
     ]);
-    for word in &options.command {
-        let _ = write!(query, "&command={}", encode(word));
+    for argument in &options.command {
+        let _ = write!(query, "&command={}", encode(argument));
     }
     let path = format!("/api/v1/namespaces/{}/pods/{}/exec{query}", encode(&api.namespace), encode(&pod));
 
@@ -88,19 +88,19 @@ pub async fn session(
     let _raw = if tty && input.is_some() { RawMode::enter()? } else { None };
     let (mut sink, mut stream) = socket.split();
 
-    let (send, mut outgoing) = mpsc::channel(8);
+    let (sender, mut outgoing) = mpsc::channel(8);
     if let Some(input) = input {
-        let send = send.clone();
-        std::thread::spawn(move || feed_input(input, &send));
+        let sender = sender.clone();
+        std::thread::spawn(move || forward_stdin(input, &sender));
     }
     if tty {
-        tokio::spawn(feed_size(send.clone()));
+        tokio::spawn(forward_window_size(sender.clone()));
     }
     // Hold a sender so that the channel stays open without input.
-    let _send = send;
+    let _sender = sender;
 
     // Output is read meanwhile, or a program that echoes its input would block. The reader reports a lost connection.
-    let _sending = AbortOnDropHandle::new(tokio::spawn(async move {
+    let _send_task = AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(message) = outgoing.recv().await
             && sink.send(message).await.is_ok()
         {}
@@ -145,16 +145,16 @@ pub fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs on a separate thread, because a stdin read cannot be cancelled and must not delay exit.
-fn feed_input(mut input: Input, send: &mpsc::Sender<Message>) {
+fn forward_stdin(mut input: Input, sender: &mpsc::Sender<Message>) {
     let mut buffer = vec![0; INPUT_BYTES_MAX];
     loop {
         match input.read(&mut buffer) {
             Ok(0) | Err(_) => {
-                let _ = send.blocking_send(message(CLOSE, &[STDIN]));
+                let _ = sender.blocking_send(message(CLOSE, &[STDIN]));
                 return;
             }
             Ok(count) => {
-                if send.blocking_send(message(STDIN, &buffer[..count])).is_err() {
+                if sender.blocking_send(message(STDIN, &buffer[..count])).is_err() {
                     return;
                 }
             }
@@ -163,12 +163,12 @@ fn feed_input(mut input: Input, send: &mpsc::Sender<Message>) {
 }
 
 /// Sends the window size now and whenever it changes.
-async fn feed_size(send: mpsc::Sender<Message>) {
+async fn forward_window_size(sender: mpsc::Sender<Message>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     loop {
         if let Some((width, height)) = size() {
             let text = json!({"Width": width, "Height": height}).to_string();
-            if send.send(message(RESIZE, text.as_bytes())).await.is_err() {
+            if sender.send(message(RESIZE, text.as_bytes())).await.is_err() {
                 return;
             }
         }

@@ -33,8 +33,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
     let key = Key::new(&api.namespace, &name);
     let pod = api.get(&resource.path(Some(&api.namespace), &name)).await?;
-    let outlooks = evaluate(&api, &key, &pod).await?;
-    print_text(&text(&key, pod["spec"]["nodeName"].as_str(), &outlooks))?;
+    let evaluations = evaluate(&api, &key, &pod).await?;
+    print_text(&text(&key, pod["spec"]["nodeName"].as_str(), &evaluations))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn evaluate(api: &Api, key: &Key, pod: &Value) -> anyhow::Resul
     })
 }
 
-fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
+fn text(pod: &Key, node: Option<&str>, evaluations: &[NodeEvaluation]) -> String {
     let headline = match node.filter(|node| !node.is_empty()) {
         Some(node) => format!("Pod {pod} is on {node}. If it were placed now:\n"),
         None => format!("Pod {pod} has no node.\n"),
@@ -56,25 +56,26 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
     let mut sections = vec![headline];
 
     // Both tables have the same first column.
-    let names = Column::AtLeast(outlooks.iter().map(|outlook| outlook.node.len()).max().unwrap_or(0));
+    let name_column = Column::AtLeast(evaluations.iter().map(|evaluation| evaluation.node.len()).max().unwrap_or(0));
     let scored: Vec<_> =
-        outlooks.iter().filter_map(|outlook| Some(score_cells(&outlook.node, outlook.score?))).collect();
+        evaluations.iter().filter_map(|evaluation| Some(score_cells(&evaluation.node, evaluation.score?))).collect();
     if !scored.is_empty() {
         let header = ["NODE", "WISHES", "TAINTS", "CROWDING", "SIBLINGS", "IN ZONE", "LOAD", "PODS", "IMAGES"];
-        let columns = std::iter::once(names).chain([6, 6, 8, 8, 7, 6, 4].map(Column::Fixed));
+        let columns = std::iter::once(name_column).chain([6, 6, 8, 8, 7, 6, 4].map(Column::Fixed));
         let table = Table::new(header).columns(columns).gaps(&[2]).rows(scored).text();
         sections.push(format!(
             "The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n{table}"
         ));
     }
 
-    let rejected = outlooks.iter().filter(|outlook| outlook.score.is_none());
-    let rejected: Vec<_> = rejected.map(|outlook| [outlook.node.clone(), outlook.against.join(", ")]).collect();
+    let rejected = evaluations.iter().filter(|evaluation| evaluation.score.is_none());
+    let rejected: Vec<_> =
+        rejected.map(|evaluation| [evaluation.node.clone(), evaluation.against.join(", ")]).collect();
     if !rejected.is_empty() {
-        sections.push(Table::new(["NODE", "WHY NOT"]).columns([names]).gaps(&[2]).rows(rejected).text());
+        sections.push(Table::new(["NODE", "WHY NOT"]).columns([name_column]).gaps(&[2]).rows(rejected).text());
     }
 
-    if outlooks.is_empty() {
+    if evaluations.is_empty() {
         sections.push("There are no nodes.\n".into());
     }
     sections.join("\n")

@@ -59,8 +59,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let references = resolve(&discovery, &options.resources)?;
 
     if options.watch || options.watch_only {
-        let [wanted] = references.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
-        return watch(&api, &options, wanted).await;
+        let [reference] = references.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
+        return watch(&api, &options, reference).await;
     }
 
     match &options.output {
@@ -74,13 +74,13 @@ impl Options {
         (!self.all_namespaces).then_some(api.namespace.as_str())
     }
 
-    fn table(&self, resource: &Resource, prefixed: bool) -> TablePrinter {
+    fn table(&self, resource: &Resource, has_kind_prefix: bool) -> TablePrinter {
         TablePrinter::new(TableOptions {
             wide: self.output == OutputFormat::TablePrinter { wide: true },
             namespaces: self.all_namespaces && resource.namespaced,
             labels: self.show_labels,
             no_headers: self.no_headers,
-            prefix: if prefixed { format!("{}/", resource.qualified()) } else { String::new() },
+            prefix: if has_kind_prefix { format!("{}/", resource.qualified()) } else { String::new() },
         })
     }
 
@@ -90,14 +90,14 @@ impl Options {
         api: &Api,
         (resource, name): &ResourceRef<'_>,
         accept: &str,
-        from: &str,
+        continue_token: &str,
     ) -> anyhow::Result<Value> {
         let path = resource.path(self.namespace(api), name.as_deref().unwrap_or_default());
         let pairs = [
             ("labelSelector", self.selector.as_str()),
             ("fieldSelector", &self.field_selector),
             ("limit", PAGE_SIZE),
-            ("continue", from),
+            ("continue", continue_token),
         ];
         let query = if name.is_some() { String::new() } else { query(&pairs) };
         api.get_as(&format!("{path}{query}"), accept).await
@@ -105,7 +105,7 @@ impl Options {
 }
 
 /// Returns the continue token, which is empty on the last page.
-fn next(page: &Value) -> String {
+fn continue_token_of(page: &Value) -> String {
     page["metadata"]["continue"].as_str().unwrap_or_default().to_owned()
 }
 
@@ -117,7 +117,7 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
     let has_many_kinds = references.iter().any(|(resource, _)| *resource != references[0].0);
     let mut current: Option<(&Resource, TablePrinter)> = None;
 
-    for wanted @ (resource, name) in references {
+    for reference @ (resource, name) in references {
         // Individually named objects of one resource share a table.
         let mut table = match current.take() {
             Some((previous, table)) if previous == *resource => table,
@@ -127,9 +127,9 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
             }
         };
 
-        let mut from = String::new();
+        let mut token = String::new();
         loop {
-            let page = match options.page(api, wanted, TABLE, &from).await {
+            let page = match options.page(api, reference, TABLE, &token).await {
                 Ok(page) => page,
                 Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
@@ -147,8 +147,8 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
                 print_text(&table.text(&page))?;
                 has_printed = true;
             }
-            from = next(&page);
-            if from.is_empty() {
+            token = continue_token_of(&page);
+            if token.is_empty() {
                 break;
             }
         }
@@ -167,12 +167,12 @@ async fn tables(api: &Api, options: &Options, references: &[ResourceRef<'_>]) ->
 }
 
 async fn objects(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
-    let mut found = Vec::new();
+    let mut fetched = Vec::new();
     let mut is_any_missing = false;
-    for wanted @ (resource, name) in references {
-        let mut from = String::new();
+    for reference @ (resource, name) in references {
+        let mut token = String::new();
         loop {
-            let page = match options.page(api, wanted, "application/json", &from).await {
+            let page = match options.page(api, reference, "application/json", &token).await {
                 Err(error) if name.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
                         eprintln!("{}", format_error(&error));
@@ -183,21 +183,21 @@ async fn objects(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -
                 page => page?,
             };
 
-            from = next(&page);
+            token = continue_token_of(&page);
             let api_version = resource.api_version();
             let kind = resource.kind.clone();
             match page {
-                page if name.is_some() => found.push((*resource, page)),
+                page if name.is_some() => fetched.push((*resource, page)),
                 mut page => {
                     for mut item in page["items"].as_array_mut().map(std::mem::take).unwrap_or_default() {
                         // List items have no apiVersion or kind.
                         item["apiVersion"] = api_version.clone().into();
                         item["kind"] = kind.clone().into();
-                        found.push((*resource, item));
+                        fetched.push((*resource, item));
                     }
                 }
             }
-            if from.is_empty() {
+            if token.is_empty() {
                 break;
             }
         }
@@ -207,14 +207,14 @@ async fn objects(api: &Api, options: &Options, references: &[ResourceRef<'_>]) -
         let name = |(resource, object): &(&Resource, Value)| {
             format!("{}/{}\n", resource.qualified(), object["metadata"]["name"].as_str().unwrap_or_default())
         };
-        print_text(&found.iter().map(name).collect::<String>())?;
+        print_text(&fetched.iter().map(name).collect::<String>())?;
     } else {
-        let single = matches!(references, [(_, Some(_))]);
-        let mut list: Vec<Value> = found.into_iter().map(|(_, object)| object).collect();
+        let is_single_object = matches!(references, [(_, Some(_))]);
+        let mut list: Vec<Value> = fetched.into_iter().map(|(_, object)| object).collect();
         if !options.show_managed_fields {
             list = list.into_iter().map(output::without_managed_fields).collect();
         }
-        let value = if single { list.pop() } else { Some(output::list_of(list)) };
+        let value = if is_single_object { list.pop() } else { Some(output::list_of(list)) };
         if let Some(value) = value {
             print_data(&output::object(&options.output, &value))?;
         }
@@ -236,7 +236,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
             TABLE => print_text(&table.text(&list))?,
             _ => {
                 for item in list["items"].as_array().into_iter().flatten() {
-                    show(options, resource, item)?;
+                    print_watched_object(options, resource, item)?;
                 }
             }
         }
@@ -263,8 +263,8 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
 
             let row = &object["rows"][0]["object"];
             let metadata = if accept == TABLE && row.is_object() { &row["metadata"] } else { &object["metadata"] };
-            if let Some(seen) = metadata["resourceVersion"].as_str() {
-                version = seen.to_owned();
+            if let Some(event_version) = metadata["resourceVersion"].as_str() {
+                version = event_version.to_owned();
             }
 
             if event["type"] == "BOOKMARK" {
@@ -272,14 +272,14 @@ async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>)
             }
             match accept {
                 TABLE => print_text(&table.text(object))?,
-                _ => show(options, resource, object)?,
+                _ => print_watched_object(options, resource, object)?,
             }
         }
     }
 }
 
 /// Prints one object of a watch.
-fn show(options: &Options, resource: &Resource, item: &Value) -> anyhow::Result<()> {
+fn print_watched_object(options: &Options, resource: &Resource, item: &Value) -> anyhow::Result<()> {
     if options.output == OutputFormat::Name {
         return print_text(&format!(
             "{}/{}\n",

@@ -68,31 +68,31 @@ fn seconds(text: &str) -> anyhow::Result<u64> {
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let since_seconds = options.since.as_deref().map(seconds).transpose()?;
     let api = options.cluster.api()?;
-    let word = options.pod.as_deref().unwrap_or_default();
+    let argument = options.pod.as_deref().unwrap_or_default();
 
     if options.current || options.previous {
-        print_run(&api, &names::pod(&api, word).await?, &options, since_seconds).await?;
+        print_run(&api, &names::pod(&api, argument).await?, &options, since_seconds).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut wanted = select(&api, &options).await?;
+    let mut log_query = select(&api, &options).await?;
     let ago = |seconds| Timestamp::now().checked_sub(Duration::from_secs(seconds)).unwrap_or(Timestamp::UNIX_EPOCH);
-    wanted.since_time = since_seconds.map(ago);
-    wanted.tail_lines = usize::try_from(options.tail).ok();
+    log_query.since_time = since_seconds.map(ago);
+    log_query.tail_lines = usize::try_from(options.tail).ok();
 
-    let is_one_pod = !wanted.pod.is_empty();
+    let is_one_pod = !log_query.pod.is_empty();
     let is_for_script = !options.all && !options.prefix && !std::io::stdout().is_terminal();
     if is_for_script && !is_one_pod && options.selector.is_none() {
-        let pod = names::pod(&api, word).await?;
+        let pod = names::pod(&api, argument).await?;
         eprintln!("This is the current run of the pod {pod}. Add --all for all replicas and earlier runs.");
         print_run(&api, &pod, &options, since_seconds).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut missing = None;
+    let mut not_found_error = None;
     if is_one_pod && !options.all && !options.prefix {
-        match print_run(&api, &wanted.pod, &options, since_seconds).await {
-            Err(error) if is_missing(&error) => missing = Some(error),
+        match print_run(&api, &log_query.pod, &options, since_seconds).await {
+            Err(error) if is_missing(&error) => not_found_error = Some(error),
             printed => return printed.map(|()| ExitCode::SUCCESS),
         }
     }
@@ -106,12 +106,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         tail_scope: TailScope::Output,
         requires_pods: false,
     };
-    match (print_merged(&api, &wanted, &format).await, missing) {
-        (Ok(0), Some(missing)) => return Err(missing),
-        (Err(error), Some(missing)) if error.is::<ApiError>() => return Err(missing),
-        (Ok(_), Some(_)) => eprintln!("The pod {} no longer exists; its node kept this log.", wanted.pod),
+    match (print_merged(&api, &log_query, &format).await, not_found_error) {
+        (Ok(0), Some(not_found_error)) => return Err(not_found_error),
+        (Err(error), Some(not_found_error)) if error.is::<ApiError>() => return Err(not_found_error),
+        (Ok(_), Some(_)) => eprintln!("The pod {} no longer exists; its node kept this log.", log_query.pod),
         (pods, _) => {
-            let subject = options.selector.as_deref().unwrap_or(word);
+            let subject = options.selector.as_deref().unwrap_or(argument);
             let qualifier = if options.container.is_empty() { "" } else { " with that container" };
             ensure!(
                 pods? > 0,
@@ -128,11 +128,11 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
     let query = Query { containers: options.container.clone(), follow: follow(Follow::Always), ..Query::default() };
     let one_pod = |name: &str| Query { pod: name.into(), follow: follow(Follow::UntilExit), ..query.clone() };
 
-    let Some(word) = &options.pod else {
+    let Some(argument) = &options.pod else {
         return Ok(Query { label_selector: options.selector.clone().unwrap_or_default(), ..query });
     };
-    ensure!(!word.is_empty() && !word.ends_with('/'), "specify a pod, or a workload such as deployment/web");
-    let Some((kind, name)) = word.split_once('/') else { return Ok(one_pod(word)) };
+    ensure!(!argument.is_empty() && !argument.ends_with('/'), "specify a pod, or a workload such as deployment/web");
+    let Some((kind, name)) = argument.split_once('/') else { return Ok(one_pod(argument)) };
 
     let discovery = Discovery::load(api).await?;
     let resource = discovery.find(kind)?;
@@ -147,16 +147,17 @@ async fn select(api: &Api, options: &Options) -> anyhow::Result<Query> {
     }
 
     let object = object?;
-    let mut wanted = query.clone();
-    wanted.label_selector = names::selector_of(&object).with_context(|| format!("{word} selects no pods"))?;
+    let mut workload_query = query.clone();
+    workload_query.label_selector =
+        names::selector_of(&object).with_context(|| format!("{argument} selects no pods"))?;
     if resource.kind == "Job" {
         // Scripts wait for a Job in this way.
-        wanted.follow = follow(Follow::UntilExit);
+        workload_query.follow = follow(Follow::UntilExit);
     }
-    if wanted.containers.is_empty() && !options.all {
-        wanted.containers = default_container(&object["spec"]["template"]).unwrap_or_default().into();
+    if workload_query.containers.is_empty() && !options.all {
+        workload_query.containers = default_container(&object["spec"]["template"]).unwrap_or_default().into();
     }
-    Ok(wanted)
+    Ok(workload_query)
 }
 
 /// The annotated container of a pod template, or its only one.

@@ -10,35 +10,35 @@ use skiff_json::Value;
 pub type ResourceRef<'d> = (&'d Resource, Option<String>);
 
 /// Resolves resource arguments. An empty list is an error.
-pub fn resolve<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<Vec<ResourceRef<'d>>> {
-    let Some(first) = words.first() else {
+pub fn resolve<'d>(discovery: &'d Discovery, arguments: &[String]) -> anyhow::Result<Vec<ResourceRef<'d>>> {
+    let Some(first) = arguments.first() else {
         bail!("you must specify a resource; for example: pods, deployment/web, or svc web");
     };
 
-    if words.iter().any(|word| word.contains('/')) {
-        let resolve_one = |word: &String| {
+    if arguments.iter().any(|argument| argument.contains('/')) {
+        let resolve_one = |argument: &String| {
             let (kind, name) =
-                word.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty()).with_context(
-                    || format!("{word:?} is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too"),
+                argument.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty()).with_context(
+                    || format!("{argument:?} is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too"),
                 )?;
             anyhow::Ok((discovery.find(kind)?, Some(name.to_owned())))
         };
-        return words.iter().map(resolve_one).collect();
+        return arguments.iter().map(resolve_one).collect();
     }
 
     let mut kinds = Vec::new();
-    for word in first.split(',').filter(|word| !word.is_empty()) {
-        kinds.extend(discovery.kinds(word)?);
+    for argument in first.split(',').filter(|argument| !argument.is_empty()) {
+        kinds.extend(discovery.kinds(argument)?);
     }
-    if words.len() == 1 {
+    if arguments.len() == 1 {
         return Ok(kinds.into_iter().map(|kind| (kind, None)).collect());
     }
-    Ok(kinds.into_iter().flat_map(|kind| words[1..].iter().map(move |name| (kind, Some(name.clone())))).collect())
+    Ok(kinds.into_iter().flat_map(|kind| arguments[1..].iter().map(move |name| (kind, Some(name.clone())))).collect())
 }
 
 /// Resolves arguments that must name exactly one object.
-pub fn resolve_one<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<(&'d Resource, String)> {
-    match resolve(discovery, words)?.as_slice() {
+pub fn resolve_one<'d>(discovery: &'d Discovery, arguments: &[String]) -> anyhow::Result<(&'d Resource, String)> {
+    match resolve(discovery, arguments)?.as_slice() {
         [(kind, Some(name))] => Ok((*kind, name.clone())),
         [(_, None)] => bail!("specify which one: TYPE/NAME or TYPE NAME"),
         _ => bail!("one object at a time"),
@@ -46,21 +46,21 @@ pub fn resolve_one<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Re
 }
 
 /// Resolves `POD` or `TYPE/NAME` to a pod name. A workload or Service resolves to its first running pod.
-pub async fn pod(api: &Api, word: &str) -> anyhow::Result<String> {
-    let Some((kind, name)) = word.split_once('/') else { return Ok(word.to_owned()) };
+pub async fn pod(api: &Api, argument: &str) -> anyhow::Result<String> {
+    let Some((kind, name)) = argument.split_once('/') else { return Ok(argument.to_owned()) };
     let discovery = Discovery::load(api).await?;
     let resource = discovery.find(kind)?;
     if resource.kind == "Pod" {
         return Ok(name.to_owned());
     }
     let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
-    let pod = best_pod(api, word, &object).await?.unwrap_or_default();
-    Ok(pod["metadata"]["name"].as_str().with_context(|| format!("{word} has no pods"))?.to_owned())
+    let pod = best_pod(api, argument, &object).await?.unwrap_or_default();
+    Ok(pod["metadata"]["name"].as_str().with_context(|| format!("{argument} has no pods"))?.to_owned())
 }
 
-/// Selects a pod of the workload or Service `word`, preferring one that runs, is not terminating, and is Ready.
-pub async fn best_pod(api: &Api, word: &str, object: &Value) -> anyhow::Result<Option<Value>> {
-    let selector = selector_of(object).with_context(|| format!("{word} selects no pods"))?;
+/// Selects a pod of the workload or Service `owner`, preferring one that runs, is not terminating, and is Ready.
+pub async fn best_pod(api: &Api, owner: &str, object: &Value) -> anyhow::Result<Option<Value>> {
+    let selector = selector_of(object).with_context(|| format!("{owner} selects no pods"))?;
     let query = query(&[("labelSelector", &selector)]);
     let list = api.get(&format!("/api/v1/namespaces/{}/pods{query}", encode(&api.namespace))).await?;
     let rank = |pod: &&Value| {

@@ -64,8 +64,8 @@ pub fn object(format: &OutputFormat, object: &Value) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct TablePrinter {
     /// Indexes of the server's columns to show.
-    shown: Vec<usize>,
-    head: Vec<String>,
+    visible_columns: Vec<usize>,
+    header: Vec<String>,
     widths: Vec<usize>,
     pub options: TableOptions,
 }
@@ -89,14 +89,16 @@ impl TablePrinter {
     pub fn text(&mut self, table: &Value) -> String {
         let columns = table["columnDefinitions"].as_array().map_or(&[][..], Vec::as_slice);
         let mut lines = Vec::new();
-        if self.head.is_empty() && !columns.is_empty() {
-            self.shown = (0..columns.len()).filter(|&i| self.options.wide || columns[i]["priority"] == 0).collect();
-            let names = self.shown.iter().map(|&i| columns[i]["name"].as_str().unwrap_or_default().to_uppercase());
+        if self.header.is_empty() && !columns.is_empty() {
+            self.visible_columns =
+                (0..columns.len()).filter(|&i| self.options.wide || columns[i]["priority"] == 0).collect();
+            let names =
+                self.visible_columns.iter().map(|&i| columns[i]["name"].as_str().unwrap_or_default().to_uppercase());
             let namespace = self.options.namespaces.then(|| "NAMESPACE".to_owned());
             let labels = self.options.labels.then(|| "LABELS".to_owned());
-            self.head = namespace.into_iter().chain(names).chain(labels).collect();
+            self.header = namespace.into_iter().chain(names).chain(labels).collect();
             if !self.options.no_headers {
-                lines.push(self.head.clone());
+                lines.push(self.header.clone());
             }
         }
 
@@ -109,12 +111,12 @@ impl TablePrinter {
 
     fn cells(&self, row: &Value) -> Vec<String> {
         let metadata = &row["object"]["metadata"];
-        let mut cells = Vec::with_capacity(self.head.len());
+        let mut cells = Vec::with_capacity(self.header.len());
         if self.options.namespaces {
             cells.push(metadata["namespace"].as_str().unwrap_or_default().to_owned());
         }
 
-        for (position, &index) in self.shown.iter().enumerate() {
+        for (position, &index) in self.visible_columns.iter().enumerate() {
             let cell = match &row["cells"][index] {
                 Value::String(text) => text.lines().next().unwrap_or_default().to_owned(),
                 Value::Null => "<none>".to_owned(),

@@ -132,7 +132,7 @@ fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u1
     let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let is_tcp = |port: &Value| port["protocol"] == "TCP" || port["protocol"].is_null();
-    let of_pod = |name: &str| {
+    let pod_port = |name: &str| {
         let containers = [list(&pod["spec"]["containers"]), list(&pod["spec"]["initContainers"])].concat();
         let mut declared = containers.iter().flat_map(|container| list(&container["ports"])).filter(is_tcp);
         let named = || number(&declared.find(|port| port["name"] == name)?["containerPort"]);
@@ -141,15 +141,15 @@ fn ports(text: &str, service: Option<&Value>, pod: &Value) -> anyhow::Result<(u1
     };
 
     let (service_port, target) = match service {
-        None => of_pod(remote).map(|port| (port, port))?,
+        None => pod_port(remote).map(|port| (port, port))?,
         Some(service) => {
             let tcp_ports: Vec<_> = list(&service["spec"]["ports"]).into_iter().filter(is_tcp).collect();
             let numbers: Vec<_> = tcp_ports.iter().filter_map(|port| number(&port["port"])).collect();
-            let found =
+            let matching =
                 tcp_ports.iter().find(|port| port["name"] == remote || number(&port["port"]) == remote.parse().ok());
-            let port = found.with_context(|| format!("{text}: the Service has only the TCP ports {numbers:?}"))?;
+            let port = matching.with_context(|| format!("{text}: the Service has only the TCP ports {numbers:?}"))?;
             let service_port = number(&port["port"]).unwrap_or_default();
-            let named = port["targetPort"].as_str().map(of_pod).transpose()?;
+            let named = port["targetPort"].as_str().map(pod_port).transpose()?;
             (service_port, named.or(number(&port["targetPort"])).unwrap_or(service_port))
         }
     };
@@ -203,7 +203,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
     let (mut sink, mut stream) = socket.split();
     let activity = Notify::new();
 
-    let up = async {
+    let upstream = async {
         let mut buffer = vec![0; 32 << 10];
         while let Ok(count @ 1..) = from_client.read(&mut buffer[1..]).await
             && sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..=count]))).await.is_ok()
@@ -213,7 +213,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
         while tokio::time::timeout(LINGER, activity.notified()).await.is_ok() {}
     };
 
-    let down = async {
+    let downstream = async {
         let mut has_started = [false; 2];
         while let Some(message) = stream.next().await {
             let data = match message.context("the connection to the server was lost")? {
@@ -237,7 +237,7 @@ async fn relay(mut client: TcpStream, socket: Socket) -> anyhow::Result<()> {
         Ok(())
     };
 
-    tokio::select! { () = up => Ok(()), outcome = down => outcome }
+    tokio::select! { () = upstream => Ok(()), outcome = downstream => outcome }
 }
 
 #[cfg(test)]

@@ -32,12 +32,12 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let mut body = json!({"spec": {"replicas": options.replicas}});
     if let Some(expected) = options.current_replicas {
         let scale = api.get(&path).await?;
-        let now = scale["spec"]["replicas"].as_u64().unwrap_or(0);
-        if now != expected {
+        let current = scale["spec"]["replicas"].as_u64().unwrap_or(0);
+        if current != expected {
             bail!(
                 "{}/{name} has {}, not {expected}; nothing was changed",
                 resource.qualified(),
-                skiff_types::plural::count(now, "replica")
+                skiff_types::plural::count(current, "replica")
             );
         }
         // The resourceVersion makes the server reject the patch after a concurrent change.

@@ -36,9 +36,9 @@ pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
     let ca = std::fs::read_to_string(dir.join("ca.crt")).context("reading the agent's ca.crt")?;
     let api = Api::from_text(&kubeconfig("https://localhost", &ca, &node_cert), &dir)?;
 
-    let known: Value =
+    let stored: Value =
         skiff_json::from_slice(&std::fs::read(dir.join("servers.json")).unwrap_or_default()).unwrap_or_default();
-    let mut servers: Vec<String> = skiff_json::from_value(known["servers"].clone()).unwrap_or_default();
+    let mut servers: Vec<String> = skiff_json::from_value(stored["servers"].clone()).unwrap_or_default();
     let configured = settings.get("server").and_then(|server| grpc::server_address(&server).ok());
     servers.extend(configured.filter(|configured| !servers.contains(configured)));
 

@@ -156,8 +156,8 @@ pub struct Settings {
 impl Settings {
     /// Reads the files that the role's unit uses.
     pub fn load(role: Role) -> anyhow::Result<Settings> {
-        let named = role.env_keys()?.get("config").map(config_file::texts).map(|path| path.concat());
-        let path = named.unwrap_or(DEFAULT_PATH.into());
+        let configured_path = role.env_keys()?.get("config").map(config_file::texts).map(|path| path.concat());
+        let path = configured_path.unwrap_or(DEFAULT_PATH.into());
         Settings::with_file(role, &read(path.as_ref())?.unwrap_or_default()).context(path)
     }
 

@@ -79,15 +79,16 @@ impl Unit {
             return Ok(Unit::default());
         }
 
-        let shown =
+        let properties =
             systemctl(&["show", name, "--property=ActiveState,SubState,UnitFileState,MainPID,NeedDaemonReload"])?;
-        let get = |key: &str| shown.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).unwrap_or("");
+        let property =
+            |key: &str| properties.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).unwrap_or("");
         Ok(Unit {
-            state: format!("{} ({})", get("ActiveState"), get("SubState")),
-            is_enabled: get("UnitFileState") == "enabled",
-            is_active: !matches!(get("ActiveState"), "inactive" | "failed"),
-            needs_reload: get("NeedDaemonReload") == "yes",
-            pid: get("MainPID").parse().ok().filter(|pid| *pid != 0),
+            state: format!("{} ({})", property("ActiveState"), property("SubState")),
+            is_enabled: property("UnitFileState") == "enabled",
+            is_active: !matches!(property("ActiveState"), "inactive" | "failed"),
+            needs_reload: property("NeedDaemonReload") == "yes",
+            pid: property("MainPID").parse().ok().filter(|pid| *pid != 0),
         })
     }
 

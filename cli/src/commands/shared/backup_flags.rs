@@ -69,8 +69,8 @@ impl ScheduleArgs {
             );
         }
 
-        let in_file = |is_set| is_set && !self.backup_incremental;
-        let contents = Contents { images: in_file(self.backup_images), volumes: in_file(self.backup_volumes) };
+        let is_in_file = |is_set| is_set && !self.backup_incremental;
+        let contents = Contents { images: is_in_file(self.backup_images), volumes: is_in_file(self.backup_volumes) };
         Ok(Schedule {
             interval: Some(self.backup_interval).filter(|interval| !interval.is_zero()),
             retention: self.backup_retention.into(),
@@ -118,13 +118,13 @@ impl S3Args {
         let region = regions.into_iter().flatten().find(|region| !region.is_empty());
 
         // A token in the environment belongs to the key there, not to one from a flag.
-        let is_from_env = |name, value: &String| std::env::var(name).is_ok_and(|set| set == *value);
-        let belongs = |token: &String| {
+        let is_from_env = |name, value: &String| std::env::var(name).is_ok_and(|variable| variable == *value);
+        let matches_access_key = |token: &String| {
             !is_from_env("AWS_SESSION_TOKEN", token)
                 || is_from_env("AWS_ACCESS_KEY_ID", &access_key)
                 || std::env::var_os("AWS_ACCESS_KEY_ID").is_none()
         };
-        let session_token = self.s3_session_token.as_ref().map(|token| token.0.clone()).filter(belongs);
+        let session_token = self.s3_session_token.as_ref().map(|token| token.0.clone()).filter(matches_access_key);
 
         Bucket::new(
             url,

@@ -109,11 +109,11 @@ impl Discovery {
 
     /// Resolves `pods`, `pod`, `po`, `Pod`, `deployments.apps` or `deployments.v1.apps`. The core group takes
     /// precedence.
-    pub fn find(&self, word: &str) -> anyhow::Result<&Resource> {
-        let lower = word.to_lowercase();
-        let (name, rest) = lower.split_once('.').unwrap_or((&lower, ""));
+    pub fn find(&self, input: &str) -> anyhow::Result<&Resource> {
+        let lower = input.to_lowercase();
+        let (name, qualifier) = lower.split_once('.').unwrap_or((&lower, ""));
 
-        let means = |resource: &&Resource| {
+        let is_match = |resource: &&Resource| {
             let versioned = if resource.group.is_empty() {
                 resource.version.clone()
             } else {
@@ -123,21 +123,21 @@ impl Discovery {
                 || resource.singular == name
                 || resource.kind.to_lowercase() == name
                 || resource.short_names.iter().any(|short_name| short_name == name);
-            has_name && (rest.is_empty() || resource.group == rest || versioned == rest)
+            has_name && (qualifier.is_empty() || resource.group == qualifier || versioned == qualifier)
         };
 
-        let found = self.resources.iter().find(means);
-        found.ok_or_else(|| anyhow!("the server doesn't have a resource type {word:?}"))
+        let resource = self.resources.iter().find(is_match);
+        resource.ok_or_else(|| anyhow!("the server doesn't have a resource type {input:?}"))
     }
 
     /// Resolves an argument to one resource, or to all resources of a category such as `all`.
-    pub fn kinds(&self, word: &str) -> anyhow::Result<Vec<&Resource>> {
-        let of_category: Vec<&Resource> = self
+    pub fn kinds(&self, input: &str) -> anyhow::Result<Vec<&Resource>> {
+        let in_category: Vec<&Resource> = self
             .resources
             .iter()
-            .filter(|resource| resource.categories.iter().any(|category| category == word))
+            .filter(|resource| resource.categories.iter().any(|category| category == input))
             .collect();
-        if of_category.is_empty() { Ok(vec![self.find(word)?]) } else { Ok(of_category) }
+        if in_category.is_empty() { Ok(vec![self.find(input)?]) } else { Ok(in_category) }
     }
 
     /// The kind of a document.
@@ -149,10 +149,11 @@ impl Discovery {
             bail!("{missing} is not set");
         }
 
-        let found = self.resources.iter().find(|resource| resource.kind == kind && resource.api_version() == version);
-        found.ok_or_else(|| {
-            let other = self.resources.iter().find(|resource| resource.kind.eq_ignore_ascii_case(&kind));
-            let hint = other.map(|resource| {
+        let exact_match =
+            self.resources.iter().find(|resource| resource.kind == kind && resource.api_version() == version);
+        exact_match.ok_or_else(|| {
+            let similar = self.resources.iter().find(|resource| resource.kind.eq_ignore_ascii_case(&kind));
+            let hint = similar.map(|resource| {
                 format!(" (did you mean kind {:?} in version {:?}?)", resource.kind, resource.api_version())
             });
             anyhow!("no matches for kind {kind:?} in version {version:?}{}", hint.unwrap_or_default())

@@ -86,22 +86,26 @@ impl ClusterArgs {
 
 /// Moves connection flags that precede the subcommand, where kubectl also accepts them, behind its arguments.
 pub fn move_leading_flags(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    let mut end = 1;
-    while let Some(word) = arguments.get(end).and_then(|word| word.to_str())
-        && ["--kubeconfig", "--context", "--namespace", "-n"].contains(&word.split('=').next().unwrap_or_default())
+    let mut flags_end = 1;
+    while let Some(argument) = arguments.get(flags_end).and_then(|argument| argument.to_str())
+        && ["--kubeconfig", "--context", "--namespace", "-n"].contains(&argument.split('=').next().unwrap_or_default())
     {
-        end += if word.contains('=') { 1 } else { 2 };
+        flags_end += if argument.contains('=') { 1 } else { 2 };
     }
 
-    if end < arguments.len() {
-        let dashes = arguments.iter().skip(end).position(|word| word == "--").map_or(arguments.len(), |at| end + at);
+    if flags_end < arguments.len() {
+        let dashes = arguments
+            .iter()
+            .skip(flags_end)
+            .position(|argument| argument == "--")
+            .map_or(arguments.len(), |offset| flags_end + offset);
         // The last arguments of `run` belong to the container.
-        let stop = match arguments[end].to_str() {
-            Some("run") => end + 1,
-            Some("container") => dashes.min(end + 2),
+        let stop = match arguments[flags_end].to_str() {
+            Some("run") => flags_end + 1,
+            Some("container") => dashes.min(flags_end + 2),
             _ => dashes,
         };
-        arguments[1..stop].rotate_left(end - 1);
+        arguments[1..stop].rotate_left(flags_end - 1);
     }
     arguments
 }
@@ -123,8 +127,8 @@ pub fn encode(text: &str) -> String {
 }
 
 /// Returns `true`, or an empty string, which [`query`] omits.
-pub fn flag(on: bool) -> &'static str {
-    if on { "true" } else { "" }
+pub fn flag(is_set: bool) -> &'static str {
+    if is_set { "true" } else { "" }
 }
 
 #[cfg(test)]

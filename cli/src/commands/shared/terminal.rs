@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, stdin};
 
 /// Holds the terminal in raw mode and restores it on drop.
 pub struct RawMode {
-    before: Termios,
+    original: Termios,
 }
 
 impl RawMode {
@@ -15,17 +15,17 @@ impl RawMode {
         if !stdin().is_terminal() {
             return Ok(None);
         }
-        let before = tcgetattr(stdin()).context("reading the terminal's settings")?;
-        let mut raw = before.clone();
+        let original = tcgetattr(stdin()).context("reading the terminal's settings")?;
+        let mut raw = original.clone();
         cfmakeraw(&mut raw);
         tcsetattr(stdin(), SetArg::TCSANOW, &raw).context("putting the terminal into raw mode")?;
-        Ok(Some(RawMode { before }))
+        Ok(Some(RawMode { original }))
     }
 }
 
 impl Drop for RawMode {
     fn drop(&mut self) {
-        let _ = tcsetattr(stdin(), SetArg::TCSANOW, &self.before);
+        let _ = tcsetattr(stdin(), SetArg::TCSANOW, &self.original);
     }
 }
 

@@ -190,9 +190,9 @@ impl WhatIf {
 
     /// Returns a node's pods that are neither finished nor terminating, in name order.
     pub fn pods_on(&self, node: &str) -> Vec<(Key, Arc<Pod>)> {
-        let there = self.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
-        let mut there: Vec<_> = there.map(|(key, pod)| (key.clone(), pod.clone())).collect();
-        there.sort_by(|a, b| a.0.cmp(&b.0));
-        there
+        let pods = self.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting());
+        let mut pods: Vec<_> = pods.map(|(key, pod)| (key.clone(), pod.clone())).collect();
+        pods.sort_by(|a, b| a.0.cmp(&b.0));
+        pods
     }
 }

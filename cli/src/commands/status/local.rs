@@ -44,7 +44,7 @@ struct Node {
 pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
     let process = |node: NodeStatus| Process {
         state: match (node.ended, node.cut) {
-            (Some(ended), _) if node.pid.is_none() => ended,
+            (Some(exit_status), _) if node.pid.is_none() => exit_status,
             (_, Some(cut)) => format!("running, link cut ({cut:?})"),
             _ => "running".into(),
         },

@@ -98,9 +98,10 @@ pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatu
         status.problems.push(format!("the agent is not running: see `journalctl -u {service}`"));
     }
 
-    let (queried, tasks, report) = tokio::join!(status.query(&settings), failing_tasks(&settings), report(&settings));
+    let (query_result, tasks, report) =
+        tokio::join!(status.query(&settings), failing_tasks(&settings), report(&settings));
     status.health = Health(report);
-    if let Err(error) = queried {
+    if let Err(error) = query_result {
         status.problems.push(format!("{error:#}"));
     }
     status.problems.extend(tasks.iter().filter(|task| task.persistent).map(ToString::to_string));
@@ -231,8 +232,8 @@ impl MachineStatus {
         rows.extend(self.node_ready.map(|ready| ("Node", if ready { "Ready" } else { "NotReady" }.into())));
         rows.extend(self.pods.as_ref().map(|Pods { total, ready }| ("Pods", format!("{ready} of {total} ready"))));
         for Server { name, address, role, up } in &self.servers {
-            let words = [name.as_deref(), Some(address), role.as_deref(), Some(if *up { "up" } else { "down" })];
-            rows.push(("Server", words.into_iter().flatten().collect::<Vec<_>>().join("  ")));
+            let cells = [name.as_deref(), Some(address), role.as_deref(), Some(if *up { "up" } else { "down" })];
+            rows.push(("Server", cells.into_iter().flatten().collect::<Vec<_>>().join("  ")));
         }
         rows.extend(self.quorum.map(|has_quorum| ("Quorum", if has_quorum { "yes" } else { "lost" }.into())));
         rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));

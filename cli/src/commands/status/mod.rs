@@ -41,13 +41,13 @@ fn exit_code(has_failed: bool) -> ExitCode {
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     if args.cluster.has_flags() || args.cluster.namespace.is_some() {
-        return of_cluster(&args, args.cluster.api()?).await;
+        return print_cluster_status(&args, args.cluster.api()?).await;
     }
 
     let local = LocalCluster::open(&args.dir.clone().unwrap_or_else(default_dir));
-    let is_local_meant = args.dir.is_some() || args.restart.is_some();
-    if args.data_dir.is_none() && (local.is_ok() || is_local_meant) {
-        return of_local_cluster(&args, &local?).await;
+    let is_local_requested = args.dir.is_some() || args.restart.is_some();
+    if args.data_dir.is_none() && (local.is_ok() || is_local_requested) {
+        return print_local_status(&args, &local?).await;
     }
 
     match (machine::read(args.data_dir.as_deref()).await, &args.data_dir) {
@@ -58,20 +58,20 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
         (Ok(None), Some(dir)) => anyhow::bail!("{} has no data of a server or an agent", dir.display()),
         (Err(error), Some(_)) => Err(error),
         (Ok(None), None) => match args.cluster.api() {
-            Ok(api) => of_cluster(&args, api).await,
+            Ok(api) => print_cluster_status(&args, api).await,
             Err(error) if args.cluster.is_named() => Err(error),
             Err(_) => {
-                of_local_cluster(&args, &local.context("there is no kubeconfig, and this machine is in no cluster")?)
+                print_local_status(&args, &local.context("there is no kubeconfig, and this machine is in no cluster")?)
                     .await
             }
         },
         // Only root can read the machine's files.
         (Err(error), None) if nix::unistd::geteuid().is_root() => Err(error),
-        (Err(error), None) => of_cluster(&args, args.cluster.api().map_err(|_| error)?).await,
+        (Err(error), None) => print_cluster_status(&args, args.cluster.api().map_err(|_| error)?).await,
     }
 }
 
-async fn of_cluster(args: &StatusArgs, api: skiff_client::Api) -> anyhow::Result<ExitCode> {
+async fn print_cluster_status(args: &StatusArgs, api: skiff_client::Api) -> anyhow::Result<ExitCode> {
     let part = args.cluster.namespace.as_deref().map_or(Part::All, Part::Namespace);
     let report = health::read(&api, part).await;
     let report = report.with_context(|| format!("the state of the cluster at {} is unknown", api.host()))?;
@@ -85,7 +85,7 @@ async fn of_cluster(args: &StatusArgs, api: skiff_client::Api) -> anyhow::Result
     Ok(exit_code(has_failed))
 }
 
-async fn of_local_cluster(args: &StatusArgs, cluster: &LocalCluster) -> anyhow::Result<ExitCode> {
+async fn print_local_status(args: &StatusArgs, cluster: &LocalCluster) -> anyhow::Result<ExitCode> {
     if let Some(name) = &args.restart {
         outln!("restarted {name} (pid {} in the cluster)", cluster.host.restart(name)?);
         return Ok(ExitCode::SUCCESS);

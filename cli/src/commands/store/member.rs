@@ -47,13 +47,13 @@ impl MemberArgs {
         endpoint.connect().await.with_context(|| format!("connecting to {url}"))
     }
 
-    /// Formats a failed call with its cause chain. The endpoint is appended to `doing`.
-    pub fn failed(&self, doing: &str, status: &tonic::Status) -> anyhow::Error {
+    /// Formats a failed call with its cause chain. The endpoint is appended to `action`.
+    pub fn failed(&self, action: &str, status: &tonic::Status) -> anyhow::Error {
         let mut text = skiff_daemon::errors::with_causes(status.message().to_owned(), status);
         // In TLS 1.3, a rejected client often sees only a closed connection.
         if std::error::Error::source(status).is_some() && self.endpoint.starts_with("https://") {
             text.push_str(" (if the member rejected the client certificate, its log has the reason)");
         }
-        anyhow::anyhow!("{doing} {}: {text}", self.endpoint)
+        anyhow::anyhow!("{action} {}: {text}", self.endpoint)
     }
 }

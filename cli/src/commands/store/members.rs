@@ -50,8 +50,8 @@ async fn list(args: &MembersArgs, channel: Channel) -> anyhow::Result<Vec<pb::Me
 /// Finds a member by name or hexadecimal ID.
 fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
     let is_named = |member: &&pb::Member| member.name == text || format!("{:x}", member.id) == text;
-    let mut found = members.iter().filter(is_named);
-    match (found.next(), found.next()) {
+    let mut matching = members.iter().filter(is_named);
+    match (matching.next(), matching.next()) {
         (Some(member), None) => Ok(member.id),
         (Some(_), Some(_)) => bail!("more than one member is called {text:?}: use its id"),
         (None, _) => {

@@ -26,29 +26,29 @@ impl PeerFiles {
 
     /// Reloads the files when they change. An invalid change is logged once, since it may be partially written.
     pub async fn watch_for_changes(self, tls: PeerTls, mut current: PeerPem) {
-        let mut logged = None;
+        let mut logged_problem = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let reloaded = self.read().and_then(|now| {
-                if now == current {
+            let reloaded = self.read().and_then(|latest| {
+                if latest == current {
                     return Ok(None);
                 }
-                tls.replace(&now)?;
-                Ok(Some(now))
+                tls.replace(&latest)?;
+                Ok(Some(latest))
             });
 
             match reloaded {
-                Ok(None) => logged = None,
-                Ok(Some(now)) => {
+                Ok(None) => logged_problem = None,
+                Ok(Some(latest)) => {
                     tracing::info!("reloaded the peer certificate from {}", self.certificate.display());
-                    current = now;
-                    logged = None;
+                    current = latest;
+                    logged_problem = None;
                 }
                 Err(error) => {
                     let problem = format!("{error:#}");
-                    if logged.as_ref() != Some(&problem) {
+                    if logged_problem.as_ref() != Some(&problem) {
                         tracing::warn!("the peer certificate has changed and cannot be loaded, retrying: {problem}");
-                        logged = Some(problem);
+                        logged_problem = Some(problem);
                     }
                 }
             }

@@ -69,7 +69,7 @@ pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     );
 
     args.confirm.ask()?;
-    let done = skiff_store::recover(&args.dir, peer_addr.as_deref(), true)?;
-    println!("done; backup of the old directory: {}", done.backup.display());
+    let recovery = skiff_store::recover(&args.dir, peer_addr.as_deref(), true)?;
+    println!("done; backup of the old directory: {}", recovery.backup.display());
     Ok(())
 }

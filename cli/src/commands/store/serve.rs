@@ -91,24 +91,21 @@ pub struct ServeArgs {
     watch_progress_interval: Duration,
 }
 
-fn listen(addr: &str, purpose: &str, secure: bool) -> anyhow::Result<TcpListener> {
+fn listen(addr: &str, purpose: &str, allows_remote: bool) -> anyhow::Result<TcpListener> {
     let addr = address(addr)?;
     let listener = TcpListener::bind(&addr).with_context(|| format!("listening for {purpose} at {addr}"))?;
     let is_loopback = listener.local_addr()?.ip().is_loopback();
     ensure!(
-        secure || is_loopback,
+        allows_remote || is_loopback,
         "{addr} is not on loopback, and without TLS anyone on the network could read and change the data: configure certificates for {purpose}, or use --insecure"
     );
     Ok(listener)
 }
 
 /// Returns a listener's address for advertising, unless it is a wildcard.
-fn advertised_address(listens: SocketAddr, flag: &str) -> anyhow::Result<String> {
-    ensure!(
-        !listens.ip().is_unspecified(),
-        "{listens} is a wildcard address that others cannot connect to: set {flag}"
-    );
-    Ok(listens.to_string())
+fn advertised_address(bound: SocketAddr, flag: &str) -> anyhow::Result<String> {
+    ensure!(!bound.ip().is_unspecified(), "{bound} is a wildcard address that others cannot connect to: set {flag}");
+    Ok(bound.to_string())
 }
 
 impl ServeArgs {
@@ -119,9 +116,9 @@ impl ServeArgs {
             return Ok(None);
         };
         let files = PeerFiles { ca, certificate, key };
-        let read = files.read()?;
-        let tls = PeerTls::new(&read, &self.peer_server_name)?;
-        Ok(Some((if self.peer_own_keys { tls.with_own_keys() } else { tls }, files, read)))
+        let loaded_pem = files.read()?;
+        let tls = PeerTls::new(&loaded_pem, &self.peer_server_name)?;
+        Ok(Some((if self.peer_own_keys { tls.with_own_keys() } else { tls }, files, loaded_pem)))
     }
 
     fn client_tls(&self) -> anyhow::Result<Option<ClientTls>> {
@@ -131,8 +128,8 @@ impl ServeArgs {
     }
 
     /// Returns the advertised client URL.
-    fn client_url(&self, bound: SocketAddr, tls: bool) -> anyhow::Result<String> {
-        let scheme = if tls { "https" } else { "http" };
+    fn client_url(&self, bound: SocketAddr, has_tls: bool) -> anyhow::Result<String> {
+        let scheme = if has_tls { "https" } else { "http" };
         match &self.advertise_client {
             Some(url) => Ok(url.clone()),
             None => Ok(format!("{scheme}://{}", advertised_address(bound, "--advertise-client")?)),
@@ -191,8 +188,8 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
         ..member
     })
     .await?;
-    if let Some((tls, files, read)) = peer_tls {
-        tokio::spawn(files.watch_for_changes(tls, read));
+    if let Some((tls, files, loaded_pem)) = peer_tls {
+        tokio::spawn(files.watch_for_changes(tls, loaded_pem));
     }
 
     let settings = EtcdSettings {

@@ -102,16 +102,16 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
 
 async fn save(args: SaveArgs) -> anyhow::Result<()> {
     let channel = args.member.connect().await?;
-    let failed = |status: &tonic::Status| args.member.failed("taking a snapshot from", status);
+    let to_error = |status: &tonic::Status| args.member.failed("taking a snapshot from", status);
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(64 << 20);
-    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|error| failed(&error))?.into_inner();
+    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|error| to_error(&error))?.into_inner();
 
-    let unfinished = PartialFile::beside(&args.file);
-    let path = &unfinished.0;
+    let partial = PartialFile::beside(&args.file);
+    let path = &partial.0;
     let mut file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let mut size = 0;
     let mut remaining = u64::MAX;
-    while let Some(chunk) = stream.message().await.map_err(|error| failed(&error))? {
+    while let Some(chunk) = stream.message().await.map_err(|error| to_error(&error))? {
         file.write_all(&chunk.blob).with_context(|| format!("writing {}", path.display()))?;
         size += chunk.blob.len();
         remaining = chunk.remaining_bytes;

@@ -111,22 +111,22 @@ fn edit<T: Send>(file: &MergedKubeconfig, change: impl FnOnce(&mut Value) -> T +
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(&path))?;
 
         let lock = path.with_added_extension("lock");
-        let new = File::options().write(true).create_new(true).mode(0o600).open(&lock);
-        let mut new =
-            new.with_context(|| format!("creating {}; if it exists and no kubectl runs, delete it", lock.display()))?;
+        let lock_file = File::options().write(true).create_new(true).mode(0o600).open(&lock);
+        let mut lock_file = lock_file
+            .with_context(|| format!("creating {}; if it exists and no kubectl runs, delete it", lock.display()))?;
 
         let write = || {
-            let before = read(&path)?;
-            let mut config = before.clone();
+            let original = read(&path)?;
+            let mut config = original.clone();
             let result = change(&mut config);
-            if config == before {
+            if config == original {
                 return anyhow::Ok((result, false));
             }
 
             let text = serde_yaml::to_string(&config)?;
             ensure!(parse(&text)? == config, "it has a value that would change when it is written");
-            new.write_all(text.as_bytes())?;
-            new.sync_all()?;
+            lock_file.write_all(text.as_bytes())?;
+            lock_file.sync_all()?;
             fs::rename(&lock, &path)?;
             Ok((result, true))
         };

@@ -39,11 +39,11 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
         }
     }
 
-    let others: Vec<_> = (0..pods.len()).map(|index| others(&pods, index)).collect();
-    let plan = |others: &Vec<(&str, IpAddr)>| {
-        skiff_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
+    let peers: Vec<_> = (0..pods.len()).map(|index| ring_peers(&pods, index)).collect();
+    let plan = |peers: &Vec<(&str, IpAddr)>| {
+        skiff_json::json!(Plan { name: name.clone(), service, pods: peers.iter().map(|(_, ip)| *ip).collect() })
     };
-    let plans: Vec<_> = others.iter().map(plan).collect();
+    let plans: Vec<_> = peers.iter().map(plan).collect();
     let runs =
         pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<CheckResults>(api, "POST", node, &route, plan));
     let outcomes = run_concurrently(runs).await;
@@ -52,25 +52,25 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option
     run_concurrently(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
 
     let earlier_faults = report.faults.len();
-    let mut tested = 0;
-    let mut paths = 0;
-    for (((node, _), others), outcomes) in pods.iter().zip(&others).zip(outcomes) {
+    let mut tested_nodes = 0;
+    let mut tested_paths = 0;
+    for (((node, _), peers), outcomes) in pods.iter().zip(&peers).zip(outcomes) {
         match flatten(outcomes) {
             Ok(outcomes) => {
-                tested += 1;
-                paths += others.len();
-                report.faults.extend(describe(node, others, outcomes));
+                tested_nodes += 1;
+                tested_paths += peers.len();
+                report.faults.extend(describe(node, peers, outcomes));
             }
             Err(reason) => report.untested.push(format!("traffic from pods on {node}: {reason}")),
         }
     }
 
-    let has_passed = tested > 0 && report.faults.len() == earlier_faults;
+    let has_passed = tested_nodes > 0 && report.faults.len() == earlier_faults;
     has_passed.then(|| {
         format!(
             "from a pod on each of {}: cluster DNS, the Service kubernetes, {} to pods on other nodes",
-            skiff_types::plural::count(tested, "node"),
-            skiff_types::plural::count(paths, "path")
+            skiff_types::plural::count(tested_nodes, "node"),
+            skiff_types::plural::count(tested_paths, "path")
         )
     })
 }
@@ -97,18 +97,18 @@ async fn targets(api: &Api, node: &str) -> anyhow::Result<(String, SocketAddr)> 
 
 /// Returns a pod's targets: its successors in a ring, in its IP families. This limits how many pods probe each target
 /// in a large cluster.
-fn others<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
+fn ring_peers<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
     let ring = pods[index + 1..].iter().chain(&pods[..index]);
     let targets = ring.flat_map(|(node, ips)| ips.iter().map(|ip| (*node, *ip)));
-    targets
-        .filter(|(_, ip)| pods[index].1.iter().any(|source_ip| source_ip.is_ipv4() == ip.is_ipv4()))
-        .take(TARGETS_MAX)
-        .collect()
+    let has_family = |ip: &IpAddr| pods[index].1.iter().any(|source_ip| source_ip.is_ipv4() == ip.is_ipv4());
+    targets.filter(|(_, ip)| has_family(ip)).take(TARGETS_MAX).collect()
 }
 
-fn describe(node: &str, others: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {
-    let fixed = [("cluster DNS".to_owned(), DNS_ADVICE), ("the Service kubernetes".to_owned(), SERVICE_ADVICE)];
-    let checks = fixed.into_iter().chain(others.iter().map(|(other, _)| (format!("a pod on {other}"), POD_ADVICE)));
+fn describe(node: &str, peers: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {
+    let cluster_checks =
+        [("cluster DNS".to_owned(), DNS_ADVICE), ("the Service kubernetes".to_owned(), SERVICE_ADVICE)];
+    let checks =
+        cluster_checks.into_iter().chain(peers.iter().map(|(peer, _)| (format!("a pod on {peer}"), POD_ADVICE)));
     let line = |((target, advice), reason): ((String, &str), Option<String>)| {
         Some(format!("{node}: a pod cannot reach {target} ({}): {advice}", reason?))
     };
@@ -122,9 +122,9 @@ mod tests {
     #[test]
     fn every_pod_of_a_large_cluster_is_a_target() {
         let pods: Vec<Pod<'_>> = (0..200).map(|n| ("node", vec![IpAddr::from([10, 42, n, 2])])).collect();
-        let targets = (0..pods.len()).map(|index| others(&pods, index));
+        let targets = (0..pods.len()).map(|index| ring_peers(&pods, index));
         let targets = targets.inspect(|targets| assert_eq!(targets.len(), TARGETS_MAX)).flatten();
         assert_eq!(targets.collect::<std::collections::BTreeSet<_>>().len(), pods.len());
-        assert!(others(&pods[..1], 0).is_empty());
+        assert!(ring_peers(&pods[..1], 0).is_empty());
     }
 }

@@ -120,8 +120,8 @@ pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorRepo
     let mut reachable = Vec::new();
     for (node, checkup) in nodes.iter().zip(checkups) {
         match checkup {
-            Ok((tried, faults)) => {
-                paths += tried;
+            Ok((node_paths, faults)) => {
+                paths += node_paths;
                 report.faults.extend(faults);
                 reachable.push(node.as_str());
             }
@@ -203,17 +203,17 @@ pub(crate) async fn check_tasks(api: &Api, report: &mut DoctorReport) {
 /// Returns the number of paths that a node tested, and its faults.
 async fn checkup(api: &Api, node: &str) -> anyhow::Result<(usize, Vec<String>)> {
     let checkup: NodeDiagnostics = call_node(api, "GET", node, "checkup", &Value::Null).await?;
-    Ok((checkup.passages.len(), lines(node, &checkup, jiff::Timestamp::now().as_millisecond())))
+    Ok((checkup.passages.len(), fault_lines(node, &checkup, jiff::Timestamp::now().as_millisecond())))
 }
 
-fn lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
-    let apart_ms = checkup.now_ms.saturating_sub(now_ms).saturating_abs();
-    let clock = format!(
+fn fault_lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
+    let skew_ms = checkup.now_ms.saturating_sub(now_ms).saturating_abs();
+    let clock_fault = format!(
         "its clock and this machine's are {} s apart, so tokens and certificates may be rejected: run NTP on both",
-        apart_ms / 1000
+        skew_ms / 1000
     );
 
-    let faults = checkup.faults.iter().chain((apart_ms > CLOCK_SKEW_MAX_MS).then_some(&clock));
+    let faults = checkup.faults.iter().chain((skew_ms > CLOCK_SKEW_MAX_MS).then_some(&clock_fault));
     let node_faults = faults.map(|fault| format!("{node}: {fault}"));
     let paths = checkup
         .passages
@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn clocks_are_compared() {
-        let output = |now_ms| lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000).concat();
+        let output =
+            |now_ms| fault_lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000).concat();
         assert_eq!(output(98_000), "");
         assert!(
             output(10_000).contains("90 s apart")

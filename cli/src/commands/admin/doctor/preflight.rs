@@ -138,12 +138,13 @@ fn listener(line: &str, port: u16) -> Option<&str> {
 /// The command line of a process that has the socket open.
 fn command_holding(inode: &str) -> Option<String> {
     let socket = PathBuf::from(format!("socket:[{inode}]"));
-    let holds = |process: &PathBuf| {
+    let has_socket = |process: &PathBuf| {
         let mut files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
     };
-    fs::read_to_string(fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(holds)?.join("cmdline"))
-        .ok()
+
+    let process = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(has_socket)?;
+    fs::read_to_string(process.join("cmdline")).ok()
 }
 
 fn is_skiff(command: &str) -> bool {

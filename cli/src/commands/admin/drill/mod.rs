@@ -88,19 +88,19 @@ pub(crate) async fn measure(
     let drill = Poller::new(POLL_INTERVAL, duration);
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
     while !drill.has_expired() {
-        let now = serving(api, rows, node).await?;
-        for (index, took) in measured.iter_mut().enumerate() {
+        let current = serving(api, rows, node).await?;
+        for (index, recovery_time) in measured.iter_mut().enumerate() {
             // Recovered once as many pods serve elsewhere as served in total before.
-            if took.is_none() && before[index].here + before[index].elsewhere <= now[index].elsewhere {
-                *took = Some(drill.elapsed());
+            if recovery_time.is_none() && before[index].here + before[index].elsewhere <= current[index].elsewhere {
+                *recovery_time = Some(drill.elapsed());
             }
         }
         drill.pause().await;
     }
 
     let recovery = drill.with_timeout(duration + RECOVERY_TIMEOUT);
-    let is_back = recovery.until(|| async { Ok(is_ready(&api.get(&path).await?)) }).await?;
-    ensure!(is_back, "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill");
+    let has_recovered = recovery.until(|| async { Ok(is_ready(&api.get(&path).await?)) }).await?;
+    ensure!(has_recovered, "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill");
     Ok(measured)
 }
 
@@ -126,17 +126,17 @@ fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> Stri
     }
 
     let cells = |(index, row): (usize, &Row)| {
-        let (when, place) = match &row.outcome {
-            PodOutcome::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
+        let (recovery, location) = match &row.outcome {
+            PodOutcome::Moves(new_node, seconds) => (format!("after {seconds} s"), format!("on {new_node}")),
             PodOutcome::Down(reason) => (format!("with {node}"), reason.to_string()),
         };
-        let took = measured.map(|durations| match (&row.outcome, durations[index]) {
-            (PodOutcome::Moves(..), Some(took)) => format!("{:.1} s", took.as_secs_f64()),
+        let recovery_time = measured.map(|durations| match (&row.outcome, durations[index]) {
+            (PodOutcome::Moves(..), Some(recovery_time)) => format!("{:.1} s", recovery_time.as_secs_f64()),
             (PodOutcome::Moves(..), None) if row.is_replicated => "stayed".into(),
             (PodOutcome::Moves(..), None) => "not yet".into(),
             (PodOutcome::Down(_), _) => String::new(),
         });
-        [row.pod.to_string(), when].into_iter().chain(took).chain([place])
+        [row.pod.to_string(), recovery].into_iter().chain(recovery_time).chain([location])
     };
 
     let header = ["POD", "SERVES AGAIN"].into_iter().chain(measured.map(|_| "MEASURED")).chain(["WHERE"]);

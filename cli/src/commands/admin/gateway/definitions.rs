@@ -10,12 +10,12 @@ const METHODS: &str = "GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH";
 /// Builds an object schema. A `!` suffix marks a required field.
 fn object(fields: &[(&str, Value)]) -> Value {
     let required: Vec<_> = fields.iter().filter_map(|(name, _)| name.strip_suffix('!')).collect();
-    let fields: Map = fields.iter().map(|(name, is)| (name.trim_end_matches('!').into(), is.clone())).collect();
+    let fields: Map = fields.iter().map(|(name, schema)| (name.trim_end_matches('!').into(), schema.clone())).collect();
     json!({"type": "object", "properties": fields, "required": required})
 }
 
-fn with(mut schema: Value, word: &str, value: impl Into<Value>) -> Value {
-    schema[word] = value.into();
+fn with(mut schema: Value, keyword: &str, value: impl Into<Value>) -> Value {
+    schema[keyword] = value.into();
     schema
 }
 
@@ -23,28 +23,28 @@ fn or(schema: Value, default: impl Into<Value>) -> Value {
     with(schema, "default", default)
 }
 
-fn list(most: usize, items: Value) -> Value {
-    json!({"type": "array", "maxItems": most, "items": items})
+fn list(max_items: usize, items: Value) -> Value {
+    json!({"type": "array", "maxItems": max_items, "items": items})
 }
 
-fn by_name(most: usize, items: Value) -> Value {
-    with(with(list(most, items), "x-kubernetes-list-type", "map"), "x-kubernetes-list-map-keys", ["name"])
+fn by_name(max_items: usize, items: Value) -> Value {
+    with(with(list(max_items, items), "x-kubernetes-list-type", "map"), "x-kubernetes-list-map-keys", ["name"])
 }
 
-fn text(most: usize) -> Value {
-    json!({"type": "string", "maxLength": most})
+fn text(max_length: usize) -> Value {
+    json!({"type": "string", "maxLength": max_length})
 }
 
 fn name() -> Value {
     text(253)
 }
 
-fn one_of(words: &str) -> Value {
-    json!({"type": "string", "enum": words.split(' ').collect::<Vec<_>>()})
+fn one_of(variants: &str) -> Value {
+    json!({"type": "string", "enum": variants.split(' ').collect::<Vec<_>>()})
 }
 
-fn host(may_be_wild: bool) -> Value {
-    with(name(), "pattern", format!(r"^{}{LABEL}(\.{LABEL})*$", if may_be_wild { r"(\*\.)?" } else { "" }))
+fn host(allows_wildcard: bool) -> Value {
+    with(name(), "pattern", format!(r"^{}{LABEL}(\.{LABEL})*$", if allows_wildcard { r"(\*\.)?" } else { "" }))
 }
 
 fn port() -> Value {
@@ -62,13 +62,13 @@ fn reference(group: &str, kind: &str, extra_fields: &[(&str, Value)]) -> Value {
 }
 
 fn namespaces(from: &str, default: &str) -> Value {
-    let demand = object(&[
+    let requirement = object(&[
         ("key!", text(317)),
         ("operator!", one_of("In NotIn Exists DoesNotExist")),
         ("values", list(256, name())),
     ]);
     let labels = json!({"type": "object", "additionalProperties": name()});
-    let selector = object(&[("matchLabels", labels), ("matchExpressions", list(64, demand))]);
+    let selector = object(&[("matchLabels", labels), ("matchExpressions", list(64, requirement))]);
     or(object(&[("from", or(one_of(from), default)), ("selector", selector)]), json!({"from": default}))
 }
 
@@ -132,8 +132,8 @@ fn tls_policy() -> Value {
     object(&[("targetRefs!", with(list(16, target), "minItems", 1)), ("validation!", validation), ("options", any())])
 }
 
-fn at_least(least: u32) -> Value {
-    json!({"type": "integer", "format": "int32", "minimum": least})
+fn at_least(minimum: u32) -> Value {
+    json!({"type": "integer", "format": "int32", "minimum": minimum})
 }
 
 fn mirror() -> Value {
@@ -157,9 +157,12 @@ fn cors() -> Value {
 
 fn filters(is_http: bool) -> Value {
     let pairs = by_name(16, object(&[("name!", text(256)), ("value!", text(4096))]));
-    let edits = object(&[("set", pairs.clone()), ("add", pairs), ("remove", list(16, text(256)))]);
-    let mut fields =
-        vec![("type!", name()), ("requestHeaderModifier", edits.clone()), ("responseHeaderModifier", edits)];
+    let header_modifier = object(&[("set", pairs.clone()), ("add", pairs), ("remove", list(16, text(256)))]);
+    let mut fields = vec![
+        ("type!", name()),
+        ("requestHeaderModifier", header_modifier.clone()),
+        ("responseHeaderModifier", header_modifier),
+    ];
     fields.extend([("requestMirror", mirror()), ("extensionRef", any())]);
 
     if is_http {
@@ -167,14 +170,18 @@ fn filters(is_http: bool) -> Value {
         let path =
             object(&[("type!", modifier_type), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
         let status = json!({"type": "integer", "enum": [301, 302, 303, 307, 308], "default": 302});
-        let to = [
+        let redirect_fields = [
             ("hostname", host(false)),
             ("path", path),
             ("scheme", one_of("http https")),
             ("port", port()),
             ("statusCode", status),
         ];
-        fields.extend([("requestRedirect", object(&to)), ("urlRewrite", object(&to[..2])), ("cors", cors())]);
+        fields.extend([
+            ("requestRedirect", object(&redirect_fields)),
+            ("urlRewrite", object(&redirect_fields[..2])),
+            ("cors", cors()),
+        ]);
     }
     list(16, object(&fields))
 }
@@ -189,9 +196,9 @@ fn values() -> Value {
 
 fn rules(filters: Option<Value>, extra_fields: &[(&str, Value)]) -> Value {
     let filters = filters.map(|filters| ("filters", filters));
-    let share =
+    let backend_fields =
         [("port", port()), ("weight", json!({"type": "integer", "minimum": 0, "maximum": 1_000_000, "default": 1}))];
-    let backends = list(16, reference("", "Service", &[&share, filters.as_slice()].concat()));
+    let backends = list(16, reference("", "Service", &[&backend_fields, filters.as_slice()].concat()));
     list(16, object(&[&[("name", name()), ("backendRefs", backends)], filters.as_slice(), extra_fields].concat()))
 }
 
@@ -202,17 +209,17 @@ fn http_rules() -> Value {
         ("value", or(text(1024), "/")),
     ]);
     let method = one_of(METHODS);
-    let when = object(&[
+    let route_match = object(&[
         ("path", or(path, root.clone())),
         ("method", method),
         ("headers", values()),
         ("queryParams", values()),
     ]);
 
-    let time = with(name(), "pattern", "^([0-9]{1,5}(h|m|s|ms)){1,4}$");
+    let duration = with(name(), "pattern", "^([0-9]{1,5}(h|m|s|ms)){1,4}$");
     let extra_fields = [
-        ("matches", or(list(64, when), json!([{"path": root}]))),
-        ("timeouts", object(&[("request", time.clone()), ("backendRequest", time)])),
+        ("matches", or(list(64, route_match), json!([{"path": root}]))),
+        ("timeouts", object(&[("request", duration.clone()), ("backendRequest", duration)])),
         ("retry", any()),
         ("sessionPersistence", any()),
     ];
@@ -233,8 +240,8 @@ fn route(rules: Value, has_hosts: bool) -> Value {
 
 /// Builds a CRD. `older` lists versions that are served as aliases of `v1`.
 fn definition(
-    (kind, plural, short): (&str, &str, &[&str]),
-    older: &[&str],
+    (kind, plural, short_names): (&str, &str, &[&str]),
+    older_versions: &[&str],
     spec: Value,
     columns: &[(&str, &str)],
 ) -> Value {
@@ -243,7 +250,7 @@ fn definition(
         columns.chain([json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})]).collect();
 
     let schema = json!({"openAPIV3Schema": object(&[("spec!", spec), ("status", any())])});
-    let versions = ["v1"].iter().chain(older).map(|version| {
+    let versions = ["v1"].iter().chain(older_versions).map(|version| {
         json!({"name": version, "served": true, "storage": *version == "v1", "schema": schema,
             "subresources": {"status": {}}, "additionalPrinterColumns": columns})
     });
@@ -252,41 +259,43 @@ fn definition(
         "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved, Skiff's own short form"}},
         "spec": {
             "group": GROUP, "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
-            "names": {"kind": kind, "plural": plural, "shortNames": short, "categories": ["gateway-api"]},
+            "names": {"kind": kind, "plural": plural, "shortNames": short_names, "categories": ["gateway-api"]},
             "versions": versions.collect::<Vec<_>>(),
         },
     })
 }
 
 pub fn all() -> [Value; 10] {
-    let fixed = with(
+    let immutable_name = with(
         name(),
         "x-kubernetes-validations",
         json!([{"rule": "self == oldSelf", "message": "it cannot be changed"}]),
     );
-    let class = object(&[("controllerName!", fixed), ("description", text(64)), ("parametersRef", any())]);
+    let class = object(&[("controllerName!", immutable_name), ("description", text(64)), ("parametersRef", any())]);
 
-    let side = |last| with(list(16, object(&[("group!", name()), ("kind!", name()), (last, name())])), "minItems", 1);
-    let grant = object(&[("from!", side("namespace!")), ("to!", side("name"))]);
+    let grant_entries = |last_field| {
+        with(list(16, object(&[("group!", name()), ("kind!", name()), (last_field, name())])), "minItems", 1)
+    };
+    let grant = object(&[("from!", grant_entries("namespace!")), ("to!", grant_entries("name"))]);
 
-    let of_class =
+    let class_columns =
         [("Controller", ".spec.controllerName"), ("Accepted", r#".status.conditions[?(@.type=="Accepted")].status"#)];
     let programmed = ("Programmed", r#".status.conditions[?(@.type=="Programmed")].status"#);
-    let of_gateway = [("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), programmed];
+    let gateway_columns = [("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), programmed];
 
-    let set = object(&[("parentRef!", reference(GROUP, "Gateway", &[])), ("listeners!", listeners())]);
+    let listener_set = object(&[("parentRef!", reference(GROUP, "Gateway", &[])), ("listeners!", listeners())]);
     let hosts = [("Hostnames", ".spec.hostnames")];
     let beta = ["v1beta1"];
 
     [
-        definition(("GatewayClass", "gatewayclasses", &["gc"]), &beta, class, &of_class),
-        definition(("Gateway", "gateways", &["gtw"]), &beta, gateway(), &of_gateway),
+        definition(("GatewayClass", "gatewayclasses", &["gc"]), &beta, class, &class_columns),
+        definition(("Gateway", "gateways", &["gtw"]), &beta, gateway(), &gateway_columns),
         definition(("HTTPRoute", "httproutes", &[]), &beta, route(http_rules(), true), &hosts),
         definition(("GRPCRoute", "grpcroutes", &[]), &[], route(grpc_rules(), true), &hosts),
         definition(("TLSRoute", "tlsroutes", &[]), &["v1alpha2", "v1alpha3"], route(rules(None, &[]), true), &hosts),
         definition(("TCPRoute", "tcproutes", &[]), &["v1alpha2"], route(rules(None, &[]), false), &[]),
         definition(("UDPRoute", "udproutes", &[]), &["v1alpha2"], route(rules(None, &[]), false), &[]),
-        definition(("ListenerSet", "listenersets", &["lset"]), &[], set, &[of_class[1], programmed]),
+        definition(("ListenerSet", "listenersets", &["lset"]), &[], listener_set, &[class_columns[1], programmed]),
         definition(("BackendTLSPolicy", "backendtlspolicies", &["btlspolicy"]), &["v1alpha3"], tls_policy(), &[]),
         definition(("ReferenceGrant", "referencegrants", &["refgrant"]), &beta, grant, &[]),
     ]

@@ -33,17 +33,21 @@ fn read(path: &Path, checksums: &[String]) -> anyhow::Result<Binary> {
     let architecture = architecture(&content)?;
     let sha256 = Digest::of(&content).hex().to_owned();
 
-    let list = path.with_file_name("SHA256SUMS");
+    let checksum_file = path.with_file_name("SHA256SUMS");
     if !checksums.is_empty() {
         let is_expected = checksums.iter().any(|checksum| checksum.trim().eq_ignore_ascii_case(&sha256));
         ensure!(is_expected, "its SHA-256 is {sha256}, which differs from --sha256; download it again");
-    } else if list.exists() {
-        let text = std::fs::read(&list).with_context(|| format!("reading {}", list.display()))?;
+    } else if checksum_file.exists() {
+        let text = std::fs::read(&checksum_file).with_context(|| format!("reading {}", checksum_file.display()))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         match is_listed(&String::from_utf8_lossy(&text), &name, &sha256) {
             Some(true) => {}
-            Some(false) => bail!("its SHA-256 is {sha256}, which differs from {}; download it again", list.display()),
-            None => eprintln!("warning: {} does not list {name}, so its checksum is not verified", list.display()),
+            Some(false) => {
+                bail!("its SHA-256 is {sha256}, which differs from {}; download it again", checksum_file.display())
+            }
+            None => {
+                eprintln!("warning: {} does not list {name}, so its checksum is not verified", checksum_file.display())
+            }
         }
     }
 
@@ -63,26 +67,27 @@ fn is_listed(list: &str, name: &str, sha256: &str) -> Option<bool> {
 fn architecture(file: &[u8]) -> anyhow::Result<&'static str> {
     ensure!(file.starts_with(b"\x7fELF"), "it is not a Linux executable; unpack an archive or a package first");
 
-    let number = |at: usize, bytes: usize| {
-        let field = file.get(at..at.checked_add(bytes)?)?;
+    let read_field = |offset: usize, bytes: usize| {
+        let field = file.get(offset..offset.checked_add(bytes)?)?;
         Some(field.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
     };
     let end = || {
-        let sections_end = number(0x28, 8)?.checked_add(number(0x3a, 2)? * number(0x3c, 2)?)?;
-        (0..number(0x38, 2)?).try_fold(sections_end, |end, index| {
-            let segment = number(0x20, 8)?.checked_add(index * number(0x36, 2)?).filter(|at| *at < file.len())?;
-            Some(end.max(number(segment + 8, 8)?.checked_add(number(segment + 32, 8)?)?))
+        let sections_end = read_field(0x28, 8)?.checked_add(read_field(0x3a, 2)? * read_field(0x3c, 2)?)?;
+        (0..read_field(0x38, 2)?).try_fold(sections_end, |end, index| {
+            let segment =
+                read_field(0x20, 8)?.checked_add(index * read_field(0x36, 2)?).filter(|offset| *offset < file.len())?;
+            Some(end.max(read_field(segment + 8, 8)?.checked_add(read_field(segment + 32, 8)?)?))
         })
     };
 
-    ensure!(number(4, 2).is_none_or(|class| class == 0x0102), "it is not for a 64-bit, little-endian machine");
+    ensure!(read_field(4, 2).is_none_or(|class| class == 0x0102), "it is not for a 64-bit, little-endian machine");
     ensure!(
         end().is_some_and(|end| end <= file.len()),
         "it is truncated after {} bytes; download it again",
         file.len()
     );
 
-    match number(0x12, 2) {
+    match read_field(0x12, 2) {
         Some(62) => Ok("x86_64"),
         Some(183) => Ok("aarch64"),
         Some(243) => Ok("riscv64"),

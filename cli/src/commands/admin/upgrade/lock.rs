@@ -24,7 +24,7 @@ pub struct UpgradeLock {
     holder: String,
 }
 
-fn code(error: &anyhow::Error) -> Option<u16> {
+fn status_code(error: &anyhow::Error) -> Option<u16> {
     error.downcast_ref::<ApiError>().map(|error| error.code)
 }
 
@@ -45,21 +45,21 @@ impl UpgradeLock {
         let lock = UpgradeLock { api: api.clone(), holder };
 
         match api.post(LEASES, &lease).await {
-            Err(error) if code(&error) == Some(409) => {}
+            Err(error) if status_code(&error) == Some(409) => {}
             created => return created.map(|_| lock).context("taking the upgrade lock"),
         }
 
-        let seen = api.get(&path()).await.context("reading the upgrade lock")?;
-        let other = seen["spec"]["holderIdentity"].as_str().unwrap_or_default();
+        let observed = api.get(&path()).await.context("reading the upgrade lock")?;
+        let current_holder = observed["spec"]["holderIdentity"].as_str().unwrap_or_default();
         let expiry = Poller::new(RENEW_INTERVAL / 2, DURATION);
-        let _step = progress.step(format!("waiting for the upgrade lock of {other} to expire"));
-        while !expiry.has_expired() && api.get(&path()).await.is_ok_and(|current| current == seen) {
+        let _step = progress.step(format!("waiting for the upgrade lock of {current_holder} to expire"));
+        while !expiry.has_expired() && api.get(&path()).await.is_ok_and(|current| current == observed) {
             expiry.pause().await;
         }
         // The precondition fails if the Lease was renewed. A failed read must not shorten the wait.
-        lease["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
+        lease["metadata"]["resourceVersion"] = observed["metadata"]["resourceVersion"].clone();
         if !expiry.has_expired() || api.put(&path(), &lease).await.is_err() {
-            bail!("another upgrade is running ({other}); try again when it has ended");
+            bail!("another upgrade is running ({current_holder}); try again when it has ended");
         }
         Ok(lock)
     }
@@ -79,7 +79,7 @@ impl UpgradeLock {
 
     /// Fails unless this process still holds the lock. Call it before each change.
     pub async fn check(&self) -> anyhow::Result<()> {
-        let is_lost = |error: &anyhow::Error| matches!(code(error), Some(400 | 404 | 422));
+        let is_lost = |error: &anyhow::Error| matches!(status_code(error), Some(400 | 404 | 422));
 
         match Poller::new(RENEW_INTERVAL / 4, OUTAGE_MAX).retry(|| self.renew(), |error| !is_lost(error)).await {
             Err(error) if is_lost(&error) => bail!("another upgrade has taken over"),

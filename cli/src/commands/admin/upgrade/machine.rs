@@ -75,8 +75,8 @@ impl Machine {
     }
 
     /// Returns the status once the machine is healthy and no rollback is in progress.
-    pub async fn wait_healthy(&self, limit: Duration) -> anyhow::Result<MachineStatus> {
-        let poller = Poller::new(POLL_INTERVAL, limit);
+    pub async fn wait_healthy(&self, max_wait: Duration) -> anyhow::Result<MachineStatus> {
+        let poller = Poller::new(POLL_INTERVAL, max_wait);
         loop {
             let problem = match self.call("status").await {
                 Ok(MachineStatus { problem: Some(problem), .. }) => anyhow!(problem),
@@ -93,16 +93,20 @@ impl Machine {
 
     /// Transfers a binary, from the API server if that has it. The machine verifies and runs it.
     pub async fn stage(&self, binary: &Binary, step: &Step) -> anyhow::Result<()> {
-        let copied = self.api.call("POST", &self.path(&format!("copy/{}", binary.sha256)), "", Bytes::new()).await;
-        if !matches!(copied.as_ref().map_err(|error| error.downcast_ref()), Err(Some(ApiError { code: 410, .. }))) {
-            return parse(copied).map(drop);
+        let copy_response =
+            self.api.call("POST", &self.path(&format!("copy/{}", binary.sha256)), "", Bytes::new()).await;
+        if !matches!(
+            copy_response.as_ref().map_err(|error| error.downcast_ref()),
+            Err(Some(ApiError { code: 410, .. }))
+        ) {
+            return parse(copy_response).map(drop);
         }
 
         let content = binary.content.clone();
         let bytes = step.bytes().clone();
         bytes.set_length(content.len() as u64);
-        let frames = (0..content.len()).step_by(CHUNK_BYTES).map(move |at| {
-            let chunk = content.slice(at..content.len().min(at + CHUNK_BYTES));
+        let frames = (0..content.len()).step_by(CHUNK_BYTES).map(move |offset| {
+            let chunk = content.slice(offset..content.len().min(offset + CHUNK_BYTES));
             bytes.inc(chunk.len() as u64);
             Ok::<_, std::io::Error>(hyper::body::Frame::data(chunk))
         });

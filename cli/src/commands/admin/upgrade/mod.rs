@@ -72,7 +72,7 @@ impl Target<'_> {
 }
 
 /// Sorts machines into the order of the upgrade: an interrupted trial, then servers with the leader last, then nodes.
-fn order(machine: &Machine, status: &MachineStatus) -> (bool, bool, bool, String) {
+fn upgrade_order(machine: &Machine, status: &MachineStatus) -> (bool, bool, bool, String) {
     (!status.is_on_trial, !machine.is_server, status.is_leader, machine.name.clone())
 }
 
@@ -88,16 +88,16 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
     let binaries = binary::read_all(&options.binary, &options.sha256)?;
 
     let api = options.cluster.api()?;
-    let (entry, servers) = list_servers(&api).await?;
+    let (entry_server, servers) = list_servers(&api).await?;
     if options.dry_run {
-        let targets = survey(&api, &servers, &binaries, &options).await?;
+        let targets = list_targets(&api, &servers, &binaries, &options).await?;
         stored_objects::report(&api, &binaries, options.progress).await;
         return Ok(plan(&targets));
     }
 
     let lock = UpgradeLock::acquire(&api, options.progress).await?;
     let rollout = async {
-        let targets = survey(&api, &servers, &binaries, &options).await?;
+        let targets = list_targets(&api, &servers, &binaries, &options).await?;
         if targets.iter().any(Target::is_pending) {
             stored_objects::report(&api, &binaries, options.progress).await;
         }
@@ -105,7 +105,7 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
         let timeout = Duration::from_secs(options.timeout.into());
         let min_ready = Duration::from_secs(options.min_ready.into());
         let trial = Trial { timeout, min_ready };
-        Rollout { targets, trial, lock: &lock, progress: options.progress }.run(&api, &entry).await
+        Rollout { targets, trial, lock: &lock, progress: options.progress }.run(&api, &entry_server).await
     };
 
     let result = tokio::select! {
@@ -134,7 +134,7 @@ async fn wait_healthy(machines: Vec<Machine>, limit: Duration) -> anyhow::Result
 }
 
 /// Lists the machines in order. Fails unless each is healthy, can be upgraded and has a binary.
-async fn survey<'a>(
+async fn list_targets<'a>(
     api: &Api,
     servers: &[Machine],
     binaries: &'a [Binary],
@@ -154,7 +154,7 @@ async fn survey<'a>(
     let nodes = names.into_iter().map(|name| Machine { api: api.clone(), name: name.into(), is_server: false });
     let nodes = wait_healthy(nodes.collect(), PREFLIGHT_TIMEOUT).await;
     statuses.extend(nodes.map_err(|error| anyhow!("{error:#}; --skip NODE leaves a node out"))?);
-    statuses.sort_by_key(|(machine, status)| order(machine, status));
+    statuses.sort_by_key(|(machine, status)| upgrade_order(machine, status));
 
     let target = |(machine, status): (Machine, MachineStatus)| {
         if let Some(blocker) = &status.blocker {
@@ -194,15 +194,15 @@ struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// Upgrades the cluster and returns a summary. `entry` is the server behind `api`.
-    async fn run(&self, api: &Api, entry: &str) -> anyhow::Result<String> {
-        let count = self.targets.iter().filter(|target| target.is_pending()).count();
-        if count == 0 {
+    /// Upgrades the cluster and returns a summary. `entry_server` is the server behind `api`.
+    async fn run(&self, api: &Api, entry_server: &str) -> anyhow::Result<String> {
+        let pending_count = self.targets.iter().filter(|target| target.is_pending()).count();
+        if pending_count == 0 {
             self.clean().await;
             return Ok("every machine already runs this binary\n".into());
         }
 
-        if let Err(error) = self.prepare(api, entry).await {
+        if let Err(error) = self.prepare(api, entry_server).await {
             // An interrupted upgrade still needs its files for a rollback.
             if self.targets.iter().all(|target| target.status.previous.is_none()) {
                 self.clean().await;
@@ -214,20 +214,23 @@ impl Rollout<'_> {
             Ok(version) => version,
             Err(error) => match self.roll_back().await {
                 Ok(()) => bail!("{error:#}\nThe upgrade was rolled back."),
-                Err(second) => bail!("{error:#}\nThe rollback is incomplete: {second:#}"),
+                Err(rollback_error) => bail!("{error:#}\nThe rollback is incomplete: {rollback_error:#}"),
             },
         };
         self.clean().await;
-        Ok(format!("upgraded {count} of {} to {version}\n", skiff_types::plural::count(self.targets.len(), "machine")))
+        Ok(format!(
+            "upgraded {pending_count} of {} to {version}\n",
+            skiff_types::plural::count(self.targets.len(), "machine")
+        ))
     }
 
     /// Stages the binaries and takes a backup.
-    async fn prepare(&self, api: &Api, entry: &str) -> anyhow::Result<()> {
+    async fn prepare(&self, api: &Api, entry_server: &str) -> anyhow::Result<()> {
         let is_missing =
             |target: &&Target| target.is_pending() && !target.status.staged.contains(&target.binary.sha256);
         let mut missing: Vec<_> = self.targets.iter().filter(is_missing).collect();
         // The other machines get their copy from this server.
-        missing.sort_by_key(|target| target.machine.name != entry);
+        missing.sort_by_key(|target| target.machine.name != entry_server);
         for Target { machine, binary, .. } in missing {
             let step = self.progress.step(format!("{machine}: sending and verifying {}", binary.path.display()));
             machine
@@ -266,7 +269,7 @@ impl Rollout<'_> {
             pending.sort_by_key(|target| {
                 let current =
                     servers.iter().find(|(server, _)| target.machine.is_server && server.name == target.machine.name);
-                order(&target.machine, current.map_or(&target.status, |(_, status)| status))
+                upgrade_order(&target.machine, current.map_or(&target.status, |(_, status)| status))
             });
 
             let Target { machine, binary, .. } = pending.remove(0);

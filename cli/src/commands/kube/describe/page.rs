@@ -82,9 +82,9 @@ impl Page {
     }
 
     /// Writes a table, indented by two spaces.
-    pub fn table(&mut self, head: &[&str], rows: &[Vec<String>]) {
-        let rule = head.iter().map(|title| "-".repeat(title.len()));
-        let table = Table::new(head.iter().copied()).rows([rule]).rows(rows).gaps(&[2]).trimmed();
+    pub fn table(&mut self, header: &[&str], rows: &[Vec<String>]) {
+        let underline = header.iter().map(|title| "-".repeat(title.len()));
+        let table = Table::new(header.iter().copied()).rows([underline]).rows(rows).gaps(&[2]).trimmed();
         for line in table.lines() {
             let _ = writeln!(self.text, "  {}", line.one_line());
         }
@@ -129,8 +129,8 @@ impl Page {
         match value {
             Value::Object(map) if !map.is_empty() => {
                 self.section(depth, name);
-                for (inner, value) in map {
-                    self.field(depth + 1, &title(inner), value);
+                for (key, value) in map {
+                    self.field(depth + 1, &title(key), value);
                 }
             }
             Value::Array(list) if list.iter().any(|item| item.is_object() || item.is_array()) => {
@@ -168,7 +168,7 @@ impl Page {
 
         self.section(0, "Events");
         let row = |event: &Value| {
-            let from = if event["source"]["component"].is_string() {
+            let source = if event["source"]["component"].is_string() {
                 &event["source"]["component"]
             } else {
                 &event["reportingComponent"]
@@ -179,7 +179,7 @@ impl Page {
                 format_value(&event["reason"]),
                 format_value(&event["lastTimestamp"]),
                 count,
-                format_value(from),
+                format_value(source),
                 format_value(&event["message"]),
             ]
         };

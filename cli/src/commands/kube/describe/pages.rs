@@ -9,14 +9,14 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// `Running`, `Waiting (CrashLoopBackOff)`, `Terminated (Error, exit code 1)`.
 fn state(state: &Value) -> String {
-    let Some((name, inner)) = state.as_object().and_then(|fields| fields.iter().next()) else {
+    let Some((name, details)) = state.as_object().and_then(|fields| fields.iter().next()) else {
         return "Waiting".into();
     };
-    let reason = inner["reason"].as_str().unwrap_or_default();
+    let reason = details["reason"].as_str().unwrap_or_default();
     match name.as_str() {
-        "running" => format!("Running since {}", format_value(&inner["startedAt"])),
-        "terminated" => format!("Terminated ({reason}, exit code {})", format_value(&inner["exitCode"])),
-        _ => match inner["message"].as_str() {
+        "running" => format!("Running since {}", format_value(&details["startedAt"])),
+        "terminated" => format!("Terminated ({reason}, exit code {})", format_value(&details["exitCode"])),
+        _ => match details["message"].as_str() {
             Some(message) => format!("Waiting ({reason}: {message})"),
             None => format!("Waiting ({reason})"),
         },
@@ -211,11 +211,11 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
         page.line(0, "Port", &text);
     }
 
-    let ready = |endpoint: &&Value| endpoint["conditions"]["ready"] != false;
+    let is_ready = |endpoint: &&Value| endpoint["conditions"]["ready"] != false;
     let addresses: Vec<String> = slices
         .iter()
         .flat_map(|slice| list(&slice["endpoints"]))
-        .filter(ready)
+        .filter(is_ready)
         .flat_map(|endpoint| list(&endpoint["addresses"]))
         .map(format_value)
         .collect();

@@ -28,8 +28,8 @@ pub struct ThreeMemberCluster {
 }
 
 impl ThreeMemberCluster {
-    pub fn start(make: &ServerKind, dir: &Path) -> anyhow::Result<ThreeMemberCluster> {
-        let cluster: Vec<Member> = members(make, 3, dir)?;
+    pub fn start(kind: &ServerKind, dir: &Path) -> anyhow::Result<ThreeMemberCluster> {
+        let cluster: Vec<Member> = members(kind, 3, dir)?;
         let mut servers = Vec::new();
         for member in &cluster {
             member.clear();
@@ -40,14 +40,14 @@ impl ThreeMemberCluster {
             server.wait_until_it_listens()?;
         }
 
-        let trio = ThreeMemberCluster { servers };
-        trio.settle()?;
-        Ok(trio)
+        let started = ThreeMemberCluster { servers };
+        started.settle()?;
+        Ok(started)
     }
 
     /// Waits until all members agree on the leader and the log. Returns the leader's index.
     fn settle(&self) -> anyhow::Result<usize> {
-        let begin = Instant::now();
+        let started_at = Instant::now();
         loop {
             let status = |server: &Server| -> anyhow::Result<pb::StatusResponse> {
                 let response = ConnectionPool::new(&server.endpoint, 1)?.call_blocking(STATUS, &[])?;
@@ -56,19 +56,19 @@ impl ThreeMemberCluster {
             let statuses: Vec<_> = self.servers.iter().filter_map(|server| status(server).ok()).collect();
 
             let leader = statuses.first().map_or(0, |status| status.leader);
-            let do_agree =
+            let is_unanimous =
                 statuses.iter().all(|status| status.leader == leader && status.raft_index == statuses[0].raft_index);
-            let at = statuses
+            let leader_index = statuses
                 .iter()
                 .position(|status| status.header.as_ref().is_some_and(|header| header.member_id == leader));
-            if let Some(at) = at
-                && do_agree
+            if let Some(leader_index) = leader_index
+                && is_unanimous
                 && leader != 0
                 && statuses.len() == 3
             {
-                return Ok(at);
+                return Ok(leader_index);
             }
-            ensure!(begin.elapsed() < WAIT_MAX, "the members do not agree after {} s", WAIT_MAX.as_secs());
+            ensure!(started_at.elapsed() < WAIT_MAX, "the members do not agree after {} s", WAIT_MAX.as_secs());
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -84,11 +84,11 @@ impl ThreeMemberCluster {
         clients: usize,
         connections: usize,
         value_bytes: usize,
-        time: Duration,
+        duration: Duration,
     ) -> anyhow::Result<LoadResult> {
         let leader = self.settle()?;
         let mut target = BenchTarget::new(&self.servers[leader].endpoint, connections, value_bytes)?;
-        Workload::Put(clients).run(&mut target, time, Some(&self.servers[leader]))
+        Workload::Put(clients).run(&mut target, duration, Some(&self.servers[leader]))
     }
 
     /// Returns the sorted outage durations in milliseconds.
@@ -111,33 +111,34 @@ impl ThreeMemberCluster {
     }
 
     fn outage(&self, leader: usize, signal: Signal) -> anyhow::Result<Duration> {
-        let stay = self.servers.iter().enumerate().filter(|(i, _)| *i != leader);
-        let mut pools =
-            stay.map(|(_, server)| ConnectionPool::new(&server.endpoint, 1)).collect::<anyhow::Result<Vec<_>>>()?;
+        let survivors = self.servers.iter().enumerate().filter(|(i, _)| *i != leader);
+        let mut pools = survivors
+            .map(|(_, server)| ConnectionPool::new(&server.endpoint, 1))
+            .collect::<anyhow::Result<Vec<_>>>()?;
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut signalled_at: Option<Instant> = None;
         // The send time of each put by tag, and each connection's outstanding put.
-        let mut sent: Vec<Instant> = Vec::new();
-        let mut last = vec![None::<usize>; pools.len()];
+        let mut send_times: Vec<Instant> = Vec::new();
+        let mut outstanding = vec![None::<usize>; pools.len()];
 
         loop {
-            for (pool, last) in pools.iter_mut().zip(&mut last) {
-                if last.is_none_or(|tag| sent[tag].elapsed() > RETRY_AFTER) {
-                    let (path, message) = probe(sent.len() as u64 % 1000);
-                    pool.connections[0].call(path, sent.len(), &message);
-                    *last = Some(sent.len());
-                    sent.push(Instant::now());
+            for (pool, outstanding) in pools.iter_mut().zip(&mut outstanding) {
+                if outstanding.is_none_or(|tag| send_times[tag].elapsed() > RETRY_AFTER) {
+                    let (path, message) = probe(send_times.len() as u64 % 1000);
+                    pool.connections[0].call(path, send_times.len(), &message);
+                    *outstanding = Some(send_times.len());
+                    send_times.push(Instant::now());
                 }
 
-                let mut done = Vec::new();
-                pool.poll_once(Duration::from_millis(1), &mut done, &mut |_, _| {})?;
-                for (_, call) in done {
-                    if *last == Some(call.tag) {
-                        *last = None;
+                let mut completed = Vec::new();
+                pool.poll_once(Duration::from_millis(1), &mut completed, &mut |_, _| {})?;
+                for (_, call) in completed {
+                    if *outstanding == Some(call.tag) {
+                        *outstanding = None;
                     }
                     if let (Some(signalled_at), Some(_)) = (signalled_at, call.response)
-                        && sent[call.tag] > signalled_at
+                        && send_times[call.tag] > signalled_at
                     {
                         return Ok(signalled_at.elapsed());
                     }
@@ -145,11 +146,11 @@ impl ThreeMemberCluster {
             }
 
             // Some ordinary writes first.
-            if signalled_at.is_none() && begun.elapsed() > Duration::from_millis(300) {
+            if signalled_at.is_none() && started_at.elapsed() > Duration::from_millis(300) {
                 self.servers[leader].signal(signal)?;
                 signalled_at = Some(Instant::now());
             }
-            let waited = signalled_at.map_or(Duration::ZERO, |at| at.elapsed());
+            let waited = signalled_at.map_or(Duration::ZERO, |instant| instant.elapsed());
             ensure!(waited < WAIT_MAX, "no write succeeded within {} s after {signal}", WAIT_MAX.as_secs());
         }
     }
@@ -158,10 +159,10 @@ impl ThreeMemberCluster {
 /// Formats outage percentiles.
 pub fn line(server: &str, fault: &str, outages: &[f64]) -> anyhow::Result<String> {
     let last = outages.len().checked_sub(1).context("no outages")?;
-    let at = |share: f64| outages[(last as f64 * share).round() as usize];
-    let p50 = at(0.5);
-    let p99 = at(0.99);
-    let longest = at(1.0);
+    let percentile = |fraction: f64| outages[(last as f64 * fraction).round() as usize];
+    let p50 = percentile(0.5);
+    let p99 = percentile(0.99);
+    let longest = percentile(1.0);
     let rounds = outages.len();
     Ok(format!(
         "{server:8} leader {fault}, {rounds} times: next write after p50 {p50:.0} ms, p99 {p99:.0} ms, longest {longest:.0} ms"

@@ -32,30 +32,37 @@ pub fn run(kind: &ServerKind, dir: &Path, keys: usize, value_bytes: usize) -> an
     let mib = |bytes: u64| bytes >> 20;
     println!("{name:8} resident memory: {} MiB, of which {} MiB anonymous", mib(resident), mib(anonymous));
 
-    let quiet = longest_put(&server, value_bytes, Some(Duration::from_secs(3)))?;
+    let baseline = longest_put(&server, value_bytes, Some(Duration::from_secs(3)))?;
     println!(
         "{name:8} one put after another, p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms",
-        quiet.p50, quiet.p99, quiet.longest
+        baseline.p50, baseline.p99, baseline.longest
     );
 
-    let busy = longest_put(&server, value_bytes, None)?;
+    let during_snapshot = longest_put(&server, value_bytes, None)?;
     println!(
         "{name:8} the same while a snapshot was taken ({:.1} s, {} MiB): p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms",
-        busy.seconds,
-        mib(busy.snapshot_bytes),
-        busy.p50,
-        busy.p99,
-        busy.longest
+        during_snapshot.seconds,
+        mib(during_snapshot.snapshot_bytes),
+        during_snapshot.p50,
+        during_snapshot.p99,
+        during_snapshot.longest
     );
 
-    let begin = Instant::now();
+    let restarted_at = Instant::now();
     server.restart()?;
     server.wait_until_it_listens()?;
     while !is_serving(&server) {
-        ensure!(begin.elapsed() < WAIT_MAX, "{name} does not respond {} s after its restart", WAIT_MAX.as_secs());
+        ensure!(
+            restarted_at.elapsed() < WAIT_MAX,
+            "{name} does not respond {} s after its restart",
+            WAIT_MAX.as_secs()
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
-    println!("{name:8} killed and restarted: first linearizable get after {:.2} s", begin.elapsed().as_secs_f64());
+    println!(
+        "{name:8} killed and restarted: first linearizable get after {:.2} s",
+        restarted_at.elapsed().as_secs_f64()
+    );
 
     // Memory used for loading the data is released after the first response.
     std::thread::sleep(SETTLED_AFTER);
@@ -73,8 +80,8 @@ fn fill(server: &Server, keys: usize, value_bytes: usize) -> anyhow::Result<(f64
     let mut target = BenchTarget::new(&server.endpoint, 8, value_bytes)?;
     let mut put = RequestTemplate::put("many/", value_bytes, 0);
 
-    let begin = Instant::now();
-    let mut sent = vec![begin; FILLERS];
+    let started_at = Instant::now();
+    let mut send_times = vec![started_at; FILLERS];
     let mut issued = 0;
     let mut completed = 0;
     let mut longest = Duration::ZERO;
@@ -83,23 +90,23 @@ fn fill(server: &Server, keys: usize, value_bytes: usize) -> anyhow::Result<(f64
         issued += 1;
     }
 
-    let mut done = Vec::new();
+    let mut completions = Vec::new();
     while completed < keys {
-        target.pool.poll_once(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
+        target.pool.poll_once(Duration::from_secs(1), &mut completions, &mut |_, _| {})?;
         let now = Instant::now();
-        for (connection, call) in done.drain(..) {
+        for (connection, call) in completions.drain(..) {
             let response = call.response.context("the server rejected a put")?;
             target.pool.connections[connection].recycle(response);
             completed += 1;
-            longest = longest.max(now - sent[call.tag]);
-            sent[call.tag] = now;
+            longest = longest.max(now - send_times[call.tag]);
+            send_times[call.tag] = now;
             if issued < keys {
                 put.call(&mut target.pool, connection, call.tag, issued as u64);
                 issued += 1;
             }
         }
     }
-    Ok((begin.elapsed().as_secs_f64(), longest.as_secs_f64() * 1e3))
+    Ok((started_at.elapsed().as_secs_f64(), longest.as_secs_f64() * 1e3))
 }
 
 /// Latencies in milliseconds.
@@ -111,43 +118,49 @@ struct PutLatencies {
     snapshot_bytes: u64,
 }
 
-/// Runs sequential puts for `time`, or else for as long as a snapshot download takes.
-fn longest_put(server: &Server, value_bytes: usize, time: Option<Duration>) -> anyhow::Result<PutLatencies> {
+/// Runs sequential puts for `duration`, or else for as long as a snapshot download takes.
+fn longest_put(server: &Server, value_bytes: usize, duration: Option<Duration>) -> anyhow::Result<PutLatencies> {
     let mut target = BenchTarget::new(&server.endpoint, 2, value_bytes)?;
     let mut put = RequestTemplate::put("bench/", value_bytes, 0);
-    let mut has_stream_ended = time.is_some();
-    if time.is_none() {
+    let mut has_stream_ended = duration.is_some();
+    if duration.is_none() {
         let connection = &mut target.pool.connections[1];
         let stream = connection.open(SNAPSHOT, STREAM);
         connection.send_message(stream, &pb::SnapshotRequest {}.encode_to_vec(), true);
     }
 
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let mut latencies = Vec::new();
     let mut snapshot_bytes = 0;
-    let mut sent = begin;
-    let mut done = Vec::new();
+    let mut sent_at = started_at;
+    let mut completions = Vec::new();
     put.call(&mut target.pool, 0, 0, 0);
     loop {
         let mut count = |_: usize, message: &[u8]| snapshot_bytes += message.len() as u64;
-        target.pool.poll_once(Duration::from_secs(1), &mut done, &mut count)?;
-        ensure!(begin.elapsed() < WAIT_MAX, "the snapshot took longer than {} s", WAIT_MAX.as_secs());
-        for (_, call) in done.drain(..) {
+        target.pool.poll_once(Duration::from_secs(1), &mut completions, &mut count)?;
+        ensure!(started_at.elapsed() < WAIT_MAX, "the snapshot took longer than {} s", WAIT_MAX.as_secs());
+        for (_, call) in completions.drain(..) {
             if call.tag == STREAM {
                 has_stream_ended = true;
                 continue;
             }
             ensure!(call.response.is_some(), "the server rejected a put");
-            latencies.push(sent.elapsed().as_secs_f64() * 1e3);
+            latencies.push(sent_at.elapsed().as_secs_f64() * 1e3);
 
-            if has_stream_ended && time.is_none_or(|time| begin.elapsed() >= time) {
+            if has_stream_ended && duration.is_none_or(|duration| started_at.elapsed() >= duration) {
                 latencies.sort_by(f64::total_cmp);
-                let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
-                let seconds = begin.elapsed().as_secs_f64();
-                return Ok(PutLatencies { p50: at(0.5), p99: at(0.99), longest: at(1.0), seconds, snapshot_bytes });
+                let percentile = |fraction: f64| latencies[((latencies.len() - 1) as f64 * fraction) as usize];
+                let seconds = started_at.elapsed().as_secs_f64();
+                return Ok(PutLatencies {
+                    p50: percentile(0.5),
+                    p99: percentile(0.99),
+                    longest: percentile(1.0),
+                    seconds,
+                    snapshot_bytes,
+                });
             }
 
-            sent = Instant::now();
+            sent_at = Instant::now();
             put.call(&mut target.pool, 0, 0, latencies.len() as u64 % 10_000);
         }
     }
@@ -160,7 +173,7 @@ fn is_serving(server: &Server) -> bool {
     request()
         .ok()
         .and_then(|response| pb::RangeResponse::decode(&response[..]).ok())
-        .is_some_and(|found| found.count == 1)
+        .is_some_and(|range| range.count == 1)
 }
 
 /// Builds a small put for probing.

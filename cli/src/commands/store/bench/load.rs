@@ -49,8 +49,8 @@ impl XorShift {
 
 /// One client.
 struct Client {
-    numbers: XorShift,
-    begun: Instant,
+    rng: XorShift,
+    started_at: Instant,
     /// The number of completed calls in the current operation.
     step: usize,
     lease: i64,
@@ -72,9 +72,14 @@ impl Workload {
     }
 
     /// Runs the workload for the given time.
-    pub fn run(self, target: &mut BenchTarget, time: Duration, server: Option<&Server>) -> anyhow::Result<LoadResult> {
+    pub fn run(
+        self,
+        target: &mut BenchTarget,
+        duration: Duration,
+        server: Option<&Server>,
+    ) -> anyhow::Result<LoadResult> {
         if let Workload::Watch(watchers, in_flight) = self {
-            return super::watch::run(self.name(), target, watchers, in_flight, time, server);
+            return super::watch::run(self.name(), target, watchers, in_flight, duration, server);
         }
         let (Workload::Floor(clients)
         | Workload::Put(clients)
@@ -87,41 +92,41 @@ impl Workload {
         | Workload::Watch(clients, _)) = self;
 
         let meter = CpuMeter::start(server);
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut clients: Vec<_> = (0..clients as u64)
-            .map(|i| Client { numbers: XorShift::new(i), begun: begin, step: 0, lease: 0 })
+            .map(|index| Client { rng: XorShift::new(index), started_at: start, step: 0, lease: 0 })
             .collect();
         let mut requests = Requests::new(self, target.value_bytes);
         let mut latencies = Vec::with_capacity(1 << 20);
 
         let connections = target.pool.connections.len();
-        for (i, client) in clients.iter_mut().enumerate() {
-            requests.send_next(client, &mut target.pool, i % connections, i);
+        for (index, client) in clients.iter_mut().enumerate() {
+            requests.send_next(client, &mut target.pool, index % connections, index);
         }
 
         let mut running = clients.len();
-        let mut done = Vec::new();
+        let mut completions = Vec::new();
         while running > 0 {
-            target.pool.poll_once(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
+            target.pool.poll_once(Duration::from_secs(1), &mut completions, &mut |_, _| {})?;
             let now = Instant::now();
-            for (connection, completed) in done.drain(..) {
+            for (connection, completed) in completions.drain(..) {
                 let response = completed
                     .response
                     .with_context(|| format!("the server returned an error for a call of {}", self.name()))?;
                 let client = &mut clients[completed.tag];
                 if requests.handle_response(client, &response)? {
-                    latencies.push((now - client.begun).as_micros() as u32);
-                    if now >= begin + time {
+                    latencies.push((now - client.started_at).as_micros() as u32);
+                    if now >= start + duration {
                         running -= 1;
                         continue;
                     }
-                    client.begun = now;
+                    client.started_at = now;
                 }
                 target.pool.connections[connection].recycle(response);
                 requests.send_next(client, &mut target.pool, connection, completed.tag);
             }
         }
-        Ok(meter.stop(self.name(), latencies, begin.elapsed()))
+        Ok(meter.stop(self.name(), latencies, start.elapsed()))
     }
 }
 
@@ -153,7 +158,7 @@ impl Requests {
     }
 
     fn send_next(&mut self, client: &mut Client, pool: &mut ConnectionPool, connection: usize, tag: usize) {
-        let number = client.numbers.next();
+        let number = client.rng.next();
         match (self.load, client.step) {
             (Workload::LeaseChurn(_), 1) => {
                 let mut put = RequestTemplate::put("bench/", self.value_bytes, client.lease);

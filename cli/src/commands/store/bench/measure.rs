@@ -28,7 +28,7 @@ pub struct CpuMeter<'s> {
 }
 
 /// Returns this thread's CPU time; the load generator is single-threaded.
-fn own_us() -> f64 {
+fn thread_cpu_us() -> f64 {
     getrusage(UsageWho::RUSAGE_THREAD).map_or(0.0, |usage| {
         let us = |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e6 + time.tv_usec() as f64;
         us(usage.user_time()) + us(usage.system_time())
@@ -39,7 +39,7 @@ impl CpuMeter<'_> {
     /// Starts measuring with this process as the server.
     pub fn start_own() -> CpuMeter<'static> {
         let pid = std::process::id();
-        CpuMeter { server: None, pid: Some(pid), syncs: None, cpu_us: cpu_us(pid), load_us: own_us() }
+        CpuMeter { server: None, pid: Some(pid), syncs: None, cpu_us: cpu_us(pid), load_us: thread_cpu_us() }
     }
 
     pub fn start(server: Option<&Server>) -> CpuMeter<'_> {
@@ -48,34 +48,40 @@ impl CpuMeter<'_> {
             pid: server.map(Server::pid),
             syncs: server.and_then(Server::syncs),
             cpu_us: server.and_then(|server| cpu_us(server.pid())),
-            load_us: own_us(),
+            load_us: thread_cpu_us(),
         }
     }
 
     /// Stops measuring. `latencies` has one entry per operation, in microseconds.
-    pub fn stop(self, name: String, latencies: Vec<u32>, took: Duration) -> LoadResult {
+    pub fn stop(self, name: String, latencies: Vec<u32>, elapsed: Duration) -> LoadResult {
         let operations = latencies.len();
-        self.stop_counted(name, latencies, operations, took)
+        self.stop_counted(name, latencies, operations, elapsed)
     }
 
     /// Like `stop`, for an operation count that differs from the number of latencies.
-    pub fn stop_counted(self, name: String, mut latencies: Vec<u32>, operations: usize, took: Duration) -> LoadResult {
-        let load_us = own_us() - self.load_us;
-        let cpu = self.cpu_us.zip(self.pid.and_then(cpu_us)).map(|(from, to)| (to - from) as f64);
-        let syncs = self.syncs.zip(self.server.and_then(Server::syncs)).map(|(from, to)| to - from);
+    pub fn stop_counted(
+        self,
+        name: String,
+        mut latencies: Vec<u32>,
+        operations: usize,
+        elapsed: Duration,
+    ) -> LoadResult {
+        let load_us = thread_cpu_us() - self.load_us;
+        let cpu = self.cpu_us.zip(self.pid.and_then(cpu_us)).map(|(before, after)| (after - before) as f64);
+        let syncs = self.syncs.zip(self.server.and_then(Server::syncs)).map(|(before, after)| after - before);
 
         latencies.sort_unstable();
-        let at = |share: f64| {
-            let index = (latencies.len() as f64 * share) as usize;
+        let percentile = |fraction: f64| {
+            let index = (latencies.len() as f64 * fraction) as usize;
             u64::from(latencies.get(index.min(latencies.len().saturating_sub(1))).copied().unwrap_or(0))
         };
 
         let count = operations.max(1) as f64;
         LoadResult {
             name,
-            per_second: operations as f64 / took.as_secs_f64(),
-            p50_us: at(0.50),
-            p99_us: at(0.99),
+            per_second: operations as f64 / elapsed.as_secs_f64(),
+            p50_us: percentile(0.50),
+            p99_us: percentile(0.99),
             cpu_us: cpu.map(|cpu| cpu / count),
             load_us: load_us / count,
             per_sync: syncs.filter(|syncs| *syncs > 10).map(|syncs| count / syncs as f64),
@@ -96,17 +102,17 @@ impl LoadResult {
     }
 
     pub fn ratio(&self, other: &LoadResult) -> String {
-        let times = |numerator: f64, denominator: f64| {
+        let format_ratio = |numerator: f64, denominator: f64| {
             if denominator > 0.0 { format!("{:.2}x", numerator / denominator) } else { "-".into() }
         };
 
         let cpu = match (self.cpu_us, other.cpu_us) {
-            (Some(numerator), Some(denominator)) => times(numerator, denominator),
+            (Some(numerator), Some(denominator)) => format_ratio(numerator, denominator),
             _ => "-".into(),
         };
-        let per_second = times(self.per_second, other.per_second);
-        let p50 = times(self.p50_us as f64, other.p50_us as f64);
-        let p99 = times(self.p99_us as f64, other.p99_us as f64);
+        let per_second = format_ratio(self.per_second, other.per_second);
+        let p50 = format_ratio(self.p50_us as f64, other.p50_us as f64);
+        let p99 = format_ratio(self.p99_us as f64, other.p99_us as f64);
 
         format!("{:8} {:20} {per_second:>9} {p50:>10} {p99:>10} {cpu:>18}", "ratio", self.name)
     }

@@ -103,9 +103,9 @@ impl BenchArgs {
                 Workload::LeaseChurn(64),
             ])
             .chain([1, 16].map(|in_flight| Workload::Watch(self.watchers as usize, in_flight)));
-        let wanted =
+        let is_selected =
             |load: &Workload| self.only.is_empty() || self.only.iter().any(|filter| load.name().contains(filter));
-        workloads.filter(wanted).collect()
+        workloads.filter(is_selected).collect()
     }
 
     fn value_bytes(&self) -> usize {
@@ -124,8 +124,8 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<()> {
     if let Benchmark::Inside = args.what {
         println!("{}", LoadResult::HEADER);
         for tasks in [1, 64, 256, 1000] {
-            let time = Duration::from_secs(args.seconds);
-            println!("{}", in_process::run(&dir, tasks, args.value_bytes(), time).await?.line("skiff"));
+            let duration = Duration::from_secs(args.seconds);
+            println!("{}", in_process::run(&dir, tasks, args.value_bytes(), duration).await?.line("skiff"));
         }
         return Ok(());
     }
@@ -135,8 +135,10 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<()> {
         Benchmark::Keys => {
             args.server_kinds().iter().try_for_each(|kind| keys::run(kind, &dir, args.keys, args.value_bytes()))
         }
-        Benchmark::Members => trios(&args, &dir),
-        Benchmark::Failover => args.server_kinds().iter().try_for_each(|kind| fail_over(kind, &dir, args.rounds)),
+        Benchmark::Members => compare_clusters(&args, &dir),
+        Benchmark::Failover => {
+            args.server_kinds().iter().try_for_each(|kind| measure_failover(kind, &dir, args.rounds))
+        }
     })
     .await?
 }
@@ -155,7 +157,7 @@ fn compare(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
 
     println!("{}", LoadResult::HEADER);
     for load in args.loads() {
-        side_by_side(&servers, |server| {
+        measure_each(&servers, |server| {
             let mut target = BenchTarget::new(&server.endpoint, args.connections, args.value_bytes())?;
             load.run(&mut target, Duration::from_secs(args.seconds), Some(server))
         })?;
@@ -164,7 +166,7 @@ fn compare(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Measures each server, and prints the ratio if there are two.
-fn side_by_side<S: Named>(servers: &[S], measure: impl Fn(&S) -> anyhow::Result<LoadResult>) -> anyhow::Result<()> {
+fn measure_each<S: Named>(servers: &[S], measure: impl Fn(&S) -> anyhow::Result<LoadResult>) -> anyhow::Result<()> {
     let mut results = Vec::new();
     for server in servers {
         let measured = measure(server)?;
@@ -193,26 +195,26 @@ impl Named for ThreeMemberCluster {
     }
 }
 
-fn trios(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
-    let trios = args
+fn compare_clusters(args: &BenchArgs, dir: &Path) -> anyhow::Result<()> {
+    let clusters = args
         .server_kinds()
         .iter()
-        .map(|make| ThreeMemberCluster::start(make, dir))
+        .map(|kind| ThreeMemberCluster::start(kind, dir))
         .collect::<anyhow::Result<Vec<_>>>()?;
 
     println!("{}", LoadResult::HEADER);
     for clients in [1, 64, 256] {
-        let time = Duration::from_secs(args.seconds);
-        side_by_side(&trios, |trio| trio.puts(clients, args.connections, args.value_bytes(), time))?;
+        let duration = Duration::from_secs(args.seconds);
+        measure_each(&clusters, |cluster| cluster.puts(clients, args.connections, args.value_bytes(), duration))?;
     }
     Ok(())
 }
 
-fn fail_over(make: &ServerKind, dir: &Path, rounds: usize) -> anyhow::Result<()> {
-    let mut trio = ThreeMemberCluster::start(make, dir)?;
+fn measure_failover(kind: &ServerKind, dir: &Path, rounds: usize) -> anyhow::Result<()> {
+    let mut cluster = ThreeMemberCluster::start(kind, dir)?;
     for (signal, fault) in [(Signal::SIGKILL, "killed"), (Signal::SIGSTOP, "frozen")] {
-        let outages = trio.outages(signal, rounds)?;
-        println!("{}", failover::line(trio.name(), fault, &outages)?);
+        let outages = cluster.outages(signal, rounds)?;
+        println!("{}", failover::line(cluster.name(), fault, &outages)?);
     }
     Ok(())
 }

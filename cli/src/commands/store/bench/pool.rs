@@ -20,13 +20,13 @@ impl ConnectionPool {
         Ok(ConnectionPool { connections, scratch: vec![0; SCRATCH_BYTES] })
     }
 
-    /// Flushes output, polls for up to `wait`, and processes input. Completed calls go to `done` with their connection
-    /// index, and stream messages go to `message`.
+    /// Flushes output, polls for up to `timeout`, and processes input. Completed calls go to `completed` with their
+    /// connection index, and stream messages go to `on_message`.
     pub fn poll_once(
         &mut self,
-        wait: Duration,
-        done: &mut Vec<(usize, CompletedCall)>,
-        message: &mut dyn FnMut(usize, &[u8]),
+        timeout: Duration,
+        completed: &mut Vec<(usize, CompletedCall)>,
+        on_message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
         let mut fds = Vec::with_capacity(self.connections.len());
         for connection in &mut self.connections {
@@ -39,8 +39,8 @@ impl ConnectionPool {
             let output = if connection.has_output() { PollFlags::POLLOUT } else { PollFlags::empty() };
             fds.push(PollFd::new(connection.fd(), PollFlags::POLLIN | output));
         }
-        let wait = PollTimeout::try_from(wait).unwrap_or(PollTimeout::MAX);
-        match poll(&mut fds, wait) {
+        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+        match poll(&mut fds, timeout) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => return Err(error).context("waiting for the server"),
         }
@@ -48,9 +48,9 @@ impl ConnectionPool {
         let ready: Vec<_> =
             fds.iter().map(|fd| fd.revents().is_some_and(|events| events.intersects(!PollFlags::POLLOUT))).collect();
         let mut responses = Vec::new();
-        for (i, _) in ready.into_iter().enumerate().filter(|(_, ready)| *ready) {
-            self.connections[i].receive(&mut self.scratch, &mut responses, message)?;
-            done.extend(responses.drain(..).map(|response| (i, response)));
+        for (index, _) in ready.into_iter().enumerate().filter(|(_, ready)| *ready) {
+            self.connections[index].receive(&mut self.scratch, &mut responses, on_message)?;
+            completed.extend(responses.drain(..).map(|response| (index, response)));
         }
         Ok(())
     }
@@ -58,13 +58,17 @@ impl ConnectionPool {
     /// Makes one blocking call. No other call may be in flight.
     pub fn call_blocking(&mut self, path: &'static str, message: &[u8]) -> anyhow::Result<Vec<u8>> {
         self.connections[0].call(path, 0, message);
-        let begun = Instant::now();
-        let mut done = Vec::new();
-        while done.is_empty() {
-            anyhow::ensure!(begun.elapsed() < CALL_TIMEOUT, "{path} did not respond in {} s", CALL_TIMEOUT.as_secs());
-            self.poll_once(Duration::from_millis(100), &mut done, &mut |_, _| {})?;
+        let started_at = Instant::now();
+        let mut completed = Vec::new();
+        while completed.is_empty() {
+            anyhow::ensure!(
+                started_at.elapsed() < CALL_TIMEOUT,
+                "{path} did not respond in {} s",
+                CALL_TIMEOUT.as_secs()
+            );
+            self.poll_once(Duration::from_millis(100), &mut completed, &mut |_, _| {})?;
         }
-        let response = done.pop().and_then(|(_, done)| done.response);
+        let response = completed.pop().and_then(|(_, call)| call.response);
         response.with_context(|| format!("the server returned an error for {path}"))
     }
 }

@@ -38,15 +38,15 @@ impl BenchTarget {
 pub struct RequestTemplate {
     pub path: &'static str,
     message: Vec<u8>,
-    numbers: Vec<usize>,
+    placeholder_offsets: Vec<usize>,
 }
 
 impl RequestTemplate {
     pub fn new(path: &'static str, message: &impl prost::Message) -> RequestTemplate {
         let message = message.encode_to_vec();
-        let at = |i: &usize| message[*i..].starts_with(NUMBER);
-        let numbers = (0..message.len().saturating_sub(NUMBER.len() - 1)).filter(at).collect();
-        RequestTemplate { path, message, numbers }
+        let is_placeholder = |i: &usize| message[*i..].starts_with(NUMBER);
+        let placeholder_offsets = (0..message.len().saturating_sub(NUMBER.len() - 1)).filter(is_placeholder).collect();
+        RequestTemplate { path, message, placeholder_offsets }
     }
 
     pub fn put(prefix: &str, value_bytes: usize, lease: i64) -> RequestTemplate {
@@ -74,25 +74,25 @@ impl RequestTemplate {
     /// Returns the request for the key with this number.
     pub fn with(&self, number: u64) -> Vec<u8> {
         let mut message = self.message.clone();
-        self.number(&mut message, number);
+        self.write_number(&mut message, number);
         message
     }
 
-    fn number(&self, message: &mut [u8], mut number: u64) {
+    fn write_number(&self, message: &mut [u8], mut number: u64) {
         let mut digits = [b'0'; NUMBER.len()];
         for digit in digits.iter_mut().rev() {
             *digit = b'0' + (number % 10) as u8;
             number /= 10;
         }
-        for at in &self.numbers {
-            message[*at..*at + NUMBER.len()].copy_from_slice(&digits);
+        for offset in &self.placeholder_offsets {
+            message[*offset..*offset + NUMBER.len()].copy_from_slice(&digits);
         }
     }
 
     /// Starts a call for the key with this number.
     pub fn call(&mut self, pool: &mut ConnectionPool, connection: usize, tag: usize, number: u64) {
         let mut message = std::mem::take(&mut self.message);
-        self.number(&mut message, number);
+        self.write_number(&mut message, number);
         pool.connections[connection].call(self.path, tag, &message);
         self.message = message;
     }

@@ -45,17 +45,17 @@ fn free_port() -> anyhow::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Configures `count` members of one cluster, with data directories in `under`, without starting them.
-pub fn members(server_kind: &ServerKind, count: usize, under: &Path) -> anyhow::Result<Vec<Member>> {
+/// Configures `count` members of one cluster, with data directories in `parent_dir`, without starting them.
+pub fn members(server_kind: &ServerKind, count: usize, parent_dir: &Path) -> anyhow::Result<Vec<Member>> {
     let kind = if *server_kind == ServerKind::Skiff { "skiff" } else { "etcd" };
     let ports: Vec<_> = (0..count).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
-    let name = |i: usize| format!("m{i}");
-    let cluster: Vec<_> = ports.iter().enumerate().map(|(i, (_, peer))| (name(i), *peer)).collect();
+    let name = |index: usize| format!("m{index}");
+    let cluster: Vec<_> = ports.iter().enumerate().map(|(index, (_, peer))| (name(index), *peer)).collect();
 
-    let member = |(i, (client, peer)): (usize, &(u16, u16))| Member {
+    let member = |(index, (client, peer)): (usize, &(u16, u16))| Member {
         server_kind: server_kind.clone(),
-        name: name(i),
-        dir: under.join(format!("skiff-bench-{}-{kind}-{i}", std::process::id())),
+        name: name(index),
+        dir: parent_dir.join(format!("skiff-bench-{}-{kind}-{index}", std::process::id())),
         client: *client,
         peer: *peer,
         cluster: cluster.clone(),

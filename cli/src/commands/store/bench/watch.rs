@@ -21,7 +21,7 @@ pub fn run(
     target: &mut BenchTarget,
     watchers: usize,
     in_flight: usize,
-    time: Duration,
+    duration: Duration,
     server: Option<&Server>,
 ) -> anyhow::Result<LoadResult> {
     let key = format!("watched/{name}");
@@ -30,49 +30,49 @@ pub fn run(
     let create = pb::WatchRequest { request_union: Some(create) }.encode_to_vec();
     let connections = target.pool.connections.len();
     let streams: Vec<_> = target.pool.connections.iter_mut().map(|connection| connection.open(WATCH, 0)).collect();
-    let mut seen = WatchCounts::default();
-    let mut done = Vec::new();
+    let mut counts = WatchCounts::default();
+    let mut completions = Vec::new();
 
     // Create watches in small batches, because the server's flow-control window is small.
     let mut requested = 0;
-    let begun = Instant::now();
-    while seen.created < watchers {
+    let setup_start = Instant::now();
+    while counts.created < watchers {
         ensure!(
-            begun.elapsed() < DELIVERY_TIMEOUT,
+            setup_start.elapsed() < DELIVERY_TIMEOUT,
             "the watches were not created within {} s",
             DELIVERY_TIMEOUT.as_secs()
         );
-        while requested < watchers && requested < seen.created + 128 {
+        while requested < watchers && requested < counts.created + 128 {
             let connection = requested % connections;
             target.pool.connections[connection].send_message(streams[connection], &create, false);
             requested += 1;
         }
-        target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
-        ensure!(done.is_empty(), "the server closed a watch stream");
+        target.pool.poll_once(Duration::from_millis(100), &mut completions, &mut |_, message| counts.take(message))?;
+        ensure!(completions.is_empty(), "the server closed a watch stream");
     }
 
     let put = pb::PutRequest { key: key.into(), value: vec![b'v'; target.value_bytes].into(), ..Default::default() };
     let put = put.encode_to_vec();
     let meter = CpuMeter::start(server);
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let mut puts = 0;
-    let mut waiting = VecDeque::new();
+    let mut send_times = VecDeque::new();
     let mut latencies = Vec::new();
-    let mut last = begin;
+    let mut last_delivery = started_at;
 
     loop {
         let now = Instant::now();
-        while waiting.len() < in_flight && now < begin + time {
+        while send_times.len() < in_flight && now < started_at + duration {
             target.pool.connections[puts % connections].call(PUT, 1, &put);
             puts += 1;
-            waiting.push_back(now);
+            send_times.push_back(now);
         }
-        if waiting.is_empty() {
+        if send_times.is_empty() {
             break;
         }
 
-        target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
-        for (connection, completed) in done.drain(..) {
+        target.pool.poll_once(Duration::from_millis(100), &mut completions, &mut |_, message| counts.take(message))?;
+        for (connection, completed) in completions.drain(..) {
             ensure!(completed.tag == 1, "the server closed a watch stream");
             let Some(response) = completed.response else { anyhow::bail!("the server rejected a put") };
             target.pool.connections[connection].recycle(response);
@@ -81,23 +81,32 @@ pub fn run(
         let now = Instant::now();
         // Completion is inferred from the total event count. One watch may be ahead of another, so latencies may be
         // slightly low; throughput is exact.
-        while latencies.len() < seen.events / watchers
-            && let Some(begun) = waiting.pop_front()
+        while latencies.len() < counts.events / watchers
+            && let Some(sent_at) = send_times.pop_front()
         {
-            latencies.push((now - begun).as_micros() as u32);
-            last = now;
+            latencies.push((now - sent_at).as_micros() as u32);
+            last_delivery = now;
         }
-        ensure!(now - last < DELIVERY_TIMEOUT, "events did not arrive within {} s", DELIVERY_TIMEOUT.as_secs());
+        ensure!(
+            now - last_delivery < DELIVERY_TIMEOUT,
+            "events did not arrive within {} s",
+            DELIVERY_TIMEOUT.as_secs()
+        );
     }
 
-    let took = begin.elapsed();
-    ensure!(seen.events == puts * watchers, "{} events arrived of {} puts to {watchers} watchers", seen.events, puts);
-    let measured = meter.stop_counted(name, latencies, seen.events, took);
+    let elapsed = started_at.elapsed();
+    ensure!(
+        counts.events == puts * watchers,
+        "{} events arrived of {} puts to {watchers} watchers",
+        counts.events,
+        puts
+    );
+    let measured = meter.stop_counted(name, latencies, counts.events, elapsed);
 
     for (connection, stream) in target.pool.connections.iter_mut().zip(streams) {
         connection.cancel(stream);
     }
-    target.pool.poll_once(Duration::ZERO, &mut done, &mut |_, _| {})?;
+    target.pool.poll_once(Duration::ZERO, &mut completions, &mut |_, _| {})?;
     Ok(measured)
 }
 
@@ -111,16 +120,16 @@ struct WatchCounts {
 impl WatchCounts {
     /// Counts a response by scanning field tags, without decoding it.
     fn take(&mut self, message: &[u8]) {
-        let mut at = 0;
-        while let Some(key) = varint(message, &mut at) {
+        let mut offset = 0;
+        while let Some(key) = varint(message, &mut offset) {
             match (key >> 3, key & 7) {
                 (field, 0) => {
-                    let value = varint(message, &mut at);
+                    let value = varint(message, &mut offset);
                     self.created += usize::from(field == 3 && value == Some(1));
                 }
                 (field, 2) => {
                     self.events += usize::from(field == 11);
-                    at += varint(message, &mut at).unwrap_or(0) as usize;
+                    offset += varint(message, &mut offset).unwrap_or(0) as usize;
                 }
                 _ => return,
             }
@@ -128,11 +137,11 @@ impl WatchCounts {
     }
 }
 
-fn varint(message: &[u8], at: &mut usize) -> Option<u64> {
+fn varint(message: &[u8], offset: &mut usize) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let byte = *message.get(*at)?;
-        *at += 1;
+        let byte = *message.get(*offset)?;
+        *offset += 1;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Some(value);

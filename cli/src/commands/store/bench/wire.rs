@@ -52,7 +52,7 @@ pub struct Connection {
     dynamic_table: Vec<(u8, &'static str)>,
     calls: HashMap<u32, Call>,
     received: u32,
-    spare: Vec<Vec<u8>>,
+    spare_buffers: Vec<Vec<u8>>,
 }
 
 /// A call in flight.
@@ -94,7 +94,7 @@ impl Connection {
             dynamic_table: Vec::new(),
             calls: HashMap::new(),
             received: 0,
-            spare: Vec::new(),
+            spare_buffers: Vec::new(),
         })
     }
 
@@ -123,23 +123,23 @@ impl Connection {
     }
 
     /// Sends a message on a stream.
-    pub fn send_message(&mut self, stream: u32, message: &[u8], last: bool) {
+    pub fn send_message(&mut self, stream: u32, message: &[u8], is_last: bool) {
         let framed_len = message.len() + 5;
         self.window -= framed_len as i64;
-        let flag = |ends: bool| if ends && last { END_STREAM } else { 0 };
+        let flag = |is_final_frame: bool| if is_final_frame && is_last { END_STREAM } else { 0 };
 
-        let first = message.len().min(FRAME_BYTES_MAX - 5);
-        frame(&mut self.out, first + 5, DATA, flag(first == message.len()), stream);
+        let first_len = message.len().min(FRAME_BYTES_MAX - 5);
+        frame(&mut self.out, first_len + 5, DATA, flag(first_len == message.len()), stream);
         self.out.push(0);
         self.out.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        self.out.extend_from_slice(&message[..first]);
+        self.out.extend_from_slice(&message[..first_len]);
 
-        let mut rest = &message[first..];
+        let mut rest = &message[first_len..];
         while !rest.is_empty() {
-            let (part, after) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
-            frame(&mut self.out, part.len(), DATA, flag(after.is_empty()), stream);
+            let (part, remainder) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
+            frame(&mut self.out, part.len(), DATA, flag(remainder.is_empty()), stream);
             self.out.extend_from_slice(part);
-            rest = after;
+            rest = remainder;
         }
     }
 
@@ -147,38 +147,38 @@ impl Connection {
         let stream = self.next_stream;
         self.next_stream += 2;
 
-        let at = self.out.len();
+        let header_start = self.out.len();
         frame(&mut self.out, 0, HEADERS, END_HEADERS, stream);
         self.out.extend_from_slice(&[0x80 | POST, 0x80 | HTTP]);
         self.field(PATH, path);
         self.field(AUTHORITY, "");
         self.field(CONTENT_TYPE, "application/grpc");
         self.field(0, "trailers");
-        let len = (self.out.len() - at - FRAME_HEADER) as u32;
-        self.out[at..at + 3].copy_from_slice(&len.to_be_bytes()[1..]);
+        let len = (self.out.len() - header_start - FRAME_HEADER) as u32;
+        self.out[header_start..header_start + 3].copy_from_slice(&len.to_be_bytes()[1..]);
 
-        let body = self.spare.pop().unwrap_or_default();
+        let body = self.spare_buffers.pop().unwrap_or_default();
         self.calls.insert(stream, Call { tag, body, streaming, received: 0 });
         stream
     }
 
     /// Encodes a header field: as a literal the first time, then as an index.
     fn field(&mut self, name: u8, value: &'static str) {
-        if let Some(i) = self.dynamic_table.iter().position(|field| *field == (name, value)) {
-            self.out.push(0x80 | (NEWEST + self.dynamic_table.len() - 1 - i) as u8);
+        if let Some(position) = self.dynamic_table.iter().position(|field| *field == (name, value)) {
+            self.out.push(0x80 | (NEWEST + self.dynamic_table.len() - 1 - position) as u8);
             return;
         }
 
         self.dynamic_table.push((name, value));
         self.out.push(0x40 | name);
-        let text = |out: &mut Vec<u8>, text: &str| {
+        let write_string = |out: &mut Vec<u8>, text: &str| {
             out.push(text.len() as u8);
             out.extend_from_slice(text.as_bytes());
         };
         if name == 0 {
-            text(&mut self.out, "te");
+            write_string(&mut self.out, "te");
         }
-        text(&mut self.out, if name == AUTHORITY { &self.authority } else { value });
+        write_string(&mut self.out, if name == AUTHORITY { &self.authority } else { value });
     }
 
     /// Writes as much output as the socket accepts.
@@ -197,12 +197,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads once. Completed calls go to `done`, and stream messages to `message`.
+    /// Reads once. Completed calls go to `completed`, and stream messages to `on_message`.
     pub fn receive(
         &mut self,
         scratch: &mut [u8],
-        done: &mut Vec<CompletedCall>,
-        message: &mut dyn FnMut(usize, &[u8]),
+        completed: &mut Vec<CompletedCall>,
+        on_message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
         let read = match self.stream.read(scratch) {
             Ok(0) => bail!("the server closed the connection"),
@@ -211,17 +211,17 @@ impl Connection {
             Err(error) => return Err(error).context("reading from the server"),
         };
 
-        let mut held = std::mem::take(&mut self.input);
-        let used = if held.is_empty() {
-            let used = self.frames(&scratch[..read], done, message)?;
-            held.extend_from_slice(&scratch[used..read]);
+        let mut buffered = std::mem::take(&mut self.input);
+        let consumed = if buffered.is_empty() {
+            let consumed = self.frames(&scratch[..read], completed, on_message)?;
+            buffered.extend_from_slice(&scratch[consumed..read]);
             0
         } else {
-            held.extend_from_slice(&scratch[..read]);
-            self.frames(&held, done, message)?
+            buffered.extend_from_slice(&scratch[..read]);
+            self.frames(&buffered, completed, on_message)?
         };
-        held.drain(..used);
-        self.input = held;
+        buffered.drain(..consumed);
+        self.input = buffered;
 
         if self.received >= WINDOW_UPDATE_THRESHOLD {
             window_update(&mut self.out, 0, self.received);
@@ -234,21 +234,21 @@ impl Connection {
     fn frames(
         &mut self,
         input: &[u8],
-        done: &mut Vec<CompletedCall>,
+        completed: &mut Vec<CompletedCall>,
         message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<usize> {
-        let mut at = 0;
-        while let Some(head) = input.get(at..at + FRAME_HEADER) {
-            let len = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-            let kind = head[3];
-            let flags = head[4];
-            let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & WINDOW_MAX;
-            let Some(payload) = input.get(at + FRAME_HEADER..at + FRAME_HEADER + len) else { break };
-            at += FRAME_HEADER + len;
+        let mut offset = 0;
+        while let Some(header) = input.get(offset..offset + FRAME_HEADER) {
+            let len = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
+            let kind = header[3];
+            let flags = header[4];
+            let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & WINDOW_MAX;
+            let Some(payload) = input.get(offset + FRAME_HEADER..offset + FRAME_HEADER + len) else { break };
+            offset += FRAME_HEADER + len;
 
             match kind {
                 DATA => self.data(stream, flags, payload, message)?,
-                HEADERS if flags & END_STREAM != 0 => self.ended(stream, done),
+                HEADERS if flags & END_STREAM != 0 => self.finish_call(stream, completed),
                 RST_STREAM => bail!("the server reset a call"),
                 GOAWAY => bail!("the server is closing the connection"),
                 SETTINGS if flags & ACK == 0 => frame(&mut self.out, 0, SETTINGS, ACK, 0),
@@ -268,7 +268,7 @@ impl Connection {
                 _ => {}
             }
         }
-        Ok(at)
+        Ok(offset)
     }
 
     fn data(
@@ -276,7 +276,7 @@ impl Connection {
         stream: u32,
         flags: u8,
         payload: &[u8],
-        message: &mut dyn FnMut(usize, &[u8]),
+        on_message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
         ensure!(flags & PADDED == 0, "the server pads its responses, which this client does not support");
         self.received += payload.len() as u32;
@@ -293,17 +293,17 @@ impl Connection {
         }
 
         if call.body.is_empty() {
-            let used = messages(payload, call.tag, message);
-            call.body.extend_from_slice(&payload[used..]);
+            let consumed = messages(payload, call.tag, on_message);
+            call.body.extend_from_slice(&payload[consumed..]);
         } else {
             call.body.extend_from_slice(payload);
-            let used = messages(&call.body, call.tag, message);
-            call.body.drain(..used);
+            let consumed = messages(&call.body, call.tag, on_message);
+            call.body.drain(..consumed);
         }
         Ok(())
     }
 
-    fn ended(&mut self, stream: u32, done: &mut Vec<CompletedCall>) {
+    fn finish_call(&mut self, stream: u32, completed: &mut Vec<CompletedCall>) {
         let Some(mut call) = self.calls.remove(&stream) else { return };
         let response = match call.body.len() {
             0..5 => None,
@@ -312,7 +312,7 @@ impl Connection {
                 Some(call.body)
             }
         };
-        done.push(CompletedCall { tag: call.tag, response });
+        completed.push(CompletedCall { tag: call.tag, response });
     }
 
     /// Cancels a stream.
@@ -326,20 +326,20 @@ impl Connection {
     /// Returns a response buffer for reuse.
     pub fn recycle(&mut self, mut body: Vec<u8>) {
         body.clear();
-        self.spare.push(body);
+        self.spare_buffers.push(body);
     }
 }
 
-/// Passes each complete gRPC message to `message` and returns the bytes consumed.
-fn messages(input: &[u8], tag: usize, message: &mut dyn FnMut(usize, &[u8])) -> usize {
-    let mut at = 0;
-    while let Some([_, a, b, c, d]) = input.get(at..at + 5) {
+/// Passes each complete gRPC message to `on_message` and returns the bytes consumed.
+fn messages(input: &[u8], tag: usize, on_message: &mut dyn FnMut(usize, &[u8])) -> usize {
+    let mut offset = 0;
+    while let Some([_, a, b, c, d]) = input.get(offset..offset + 5) {
         let len = u32::from_be_bytes([*a, *b, *c, *d]) as usize;
-        let Some(body) = input.get(at + 5..at + 5 + len) else { break };
-        message(tag, body);
-        at += 5 + len;
+        let Some(body) = input.get(offset + 5..offset + 5 + len) else { break };
+        on_message(tag, body);
+        offset += 5 + len;
     }
-    at
+    offset
 }
 
 fn frame(out: &mut Vec<u8>, len: usize, kind: u8, flags: u8, stream: u32) {
