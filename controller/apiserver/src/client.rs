@@ -139,7 +139,7 @@ impl Client {
         verb: &str,
         namespace: &str,
         name: &str,
-        sub: &str,
+        subresource: &str,
         query: Query,
         body: Body,
     ) -> BoxFuture<'_, Result<Reply, Status>> {
@@ -152,7 +152,7 @@ impl Client {
             namespace: if kind.namespaced { namespace.into() } else { String::new() },
             resource: kind.plural.clone(),
             name: name.into(),
-            subresource: sub.into(),
+            subresource: subresource.into(),
             ..Default::default()
         };
         info.select(&query);
@@ -251,8 +251,14 @@ impl Client {
     }
 
     /// Reads a subresource, such as `scale` or `status`.
-    pub async fn get_subresource(&self, kind: &Kind, namespace: &str, name: &str, sub: &str) -> Result<Value, Status> {
-        value(self.run(kind, "get", namespace, name, sub, Query::default(), Body::Empty).await?)
+    pub async fn get_subresource(
+        &self,
+        kind: &Kind,
+        namespace: &str,
+        name: &str,
+        subresource: &str,
+    ) -> Result<Value, Status> {
+        value(self.run(kind, "get", namespace, name, subresource, Query::default(), Body::Empty).await?)
     }
 
     /// Returns `None` if the object does not exist.
@@ -270,7 +276,7 @@ impl Client {
             Reply::List(list) => {
                 let list = list.decrypt()?;
                 Ok(ListResult {
-                    items: list.converted().map(|i| decode_with_type(kind, &i)).collect(),
+                    items: list.converted().map(|stored| decode_with_type(kind, &stored)).collect(),
                     revision: list.revision,
                 })
             }
@@ -445,8 +451,8 @@ pub enum Event {
 /// The next decoded event, or `None` when the watch has ended.
 pub async fn next_event(stream: &mut WatchStream) -> Option<Event> {
     use crate::handlers::watch::Change;
-    let notice = stream.next().await?;
-    Some(match notice {
+    let event = stream.next().await?;
+    Some(match event {
         WatchEvent::Change { change, object } => {
             let value = decode_with_type(&stream.kind, &object);
             match change {

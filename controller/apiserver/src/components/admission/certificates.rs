@@ -23,16 +23,20 @@ fn is_request(admission: &Admission<'_>) -> bool {
 
 /// Sets the timestamps of conditions that are new or changed status.
 pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
-    let sub = admission.call.info.subresource.as_str();
-    if !is_request(admission) || admission.operation != Operation::Update || !matches!(sub, "approval" | "status") {
+    let subresource = admission.call.info.subresource.as_str();
+    if !is_request(admission)
+        || admission.operation != Operation::Update
+        || !matches!(subresource, "approval" | "status")
+    {
         return;
     }
 
-    let before = admission.old.map(|old| meta::list_at(old, &["status", "conditions"]).to_vec()).unwrap_or_default();
+    let old_conditions =
+        admission.old.map(|old| meta::list_at(old, &["status", "conditions"]).to_vec()).unwrap_or_default();
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter(|condition| condition.is_object()) {
         let is_same = |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
-        let old_condition = before.iter().find(is_same);
+        let old_condition = old_conditions.iter().find(is_same);
         for key in ["lastUpdateTime", "lastTransitionTime"] {
             if meta::str_at(condition, &[key]).is_empty() {
                 let previous = old_condition.and_then(|old| old.get(key)).filter(|time| !time.is_null());
@@ -49,24 +53,29 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
     }
 
     let signer = meta::str_at(admission.old.unwrap_or(object), &["spec", "signerName"]).to_string();
-    let part = |object: &Value, key: &str| meta::at(object, &["status", key]).cloned().unwrap_or_default();
+    let status_field = |object: &Value, key: &str| meta::at(object, &["status", key]).cloned().unwrap_or_default();
     let old = admission.old.cloned().unwrap_or_default();
-    let changed = |key: &str| part(object, key) != part(&old, key);
+    let has_changed = |key: &str| status_field(object, key) != status_field(&old, key);
 
     match (admission.operation, admission.call.info.subresource.as_str()) {
         (Operation::Create, "") if signer == CLIENT_SIGNER && requests_masters_group(object) => {
             let reason = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
             Err(admission.forbidden(meta::name(object), &reason))
         }
-        (Operation::Update, "approval") => require(admission, object, "approve", &signer).await,
-        (Operation::Update, "status") if changed("certificate") || changed("conditions") => {
-            require(admission, object, "sign", &signer).await
+        (Operation::Update, "approval") => require_signer_permission(admission, object, "approve", &signer).await,
+        (Operation::Update, "status") if has_changed("certificate") || has_changed("conditions") => {
+            require_signer_permission(admission, object, "sign", &signer).await
         }
         _ => Ok(()),
     }
 }
 
-async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: &str) -> Result<(), Status> {
+async fn require_signer_permission(
+    admission: &Admission<'_>,
+    object: &Value,
+    verb: &str,
+    signer: &str,
+) -> Result<(), Status> {
     // The permission may name one signer or all signers of a domain.
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer.to_string()), domain].into_iter().flatten() {
@@ -98,7 +107,5 @@ fn requests_masters_group(object: &Value) -> bool {
     };
     let subject = &request.certification_request_info.subject;
     // Treat an unparsable organization as a match, because another parser may accept it.
-    subject
-        .iter_organization()
-        .any(|organization| organization.as_str().is_ok_and(|name| name == MASTERS) || organization.as_str().is_err())
+    subject.iter_organization().any(|organization| organization.as_str().ok().is_none_or(|name| name == MASTERS))
 }

@@ -12,46 +12,47 @@ use skiff_types::quantity::Quantity;
 
 /// All objects of a cluster-scoped kind.
 async fn list_all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
-    let found = context.scan(&keys::prefix_of(group, resource)).await?;
-    Ok(found.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
+    let response = context.scan(&keys::prefix_of(group, resource)).await?;
+    Ok(response.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
 
 /// The class that is marked as the default: the newest, where there are several.
-async fn default_of(
+async fn default_class_name(
     context: &Context,
     group: &str,
     resource: &str,
     annotation: &str,
 ) -> Result<Option<String>, Status> {
-    let mut marked = list_all(context, group, resource).await?;
-    marked.retain(|class| meta::annotation(class, annotation) == Some("true"));
-    marked.sort_by(|a, b| {
+    let mut defaults = list_all(context, group, resource).await?;
+    defaults.retain(|class| meta::annotation(class, annotation) == Some("true"));
+    defaults.sort_by(|a, b| {
         let by_age = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
         by_age.then_with(|| meta::name(a).cmp(meta::name(b)))
     });
-    Ok(marked.first().map(|class| meta::name(class).to_string()))
+    Ok(defaults.first().map(|class| meta::name(class).to_string()))
 }
 
 /// Assigns the default class to Ingresses and PVCs that specify none.
 pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
     let kind = &admission.call.kind;
-    let (group, resource, mark, field, legacy_annotation) = match (kind.group.as_str(), kind.kind.as_str()) {
-        ("networking.k8s.io", "Ingress") => (
-            "networking.k8s.io",
-            "ingressclasses",
-            "ingressclass.kubernetes.io/is-default-class",
-            "ingressClassName",
-            "kubernetes.io/ingress.class",
-        ),
-        ("", "PersistentVolumeClaim") => (
-            "storage.k8s.io",
-            "storageclasses",
-            "storageclass.kubernetes.io/is-default-class",
-            "storageClassName",
-            "volume.beta.kubernetes.io/storage-class",
-        ),
-        _ => return Ok(()),
-    };
+    let (group, resource, default_annotation, field, legacy_annotation) =
+        match (kind.group.as_str(), kind.kind.as_str()) {
+            ("networking.k8s.io", "Ingress") => (
+                "networking.k8s.io",
+                "ingressclasses",
+                "ingressclass.kubernetes.io/is-default-class",
+                "ingressClassName",
+                "kubernetes.io/ingress.class",
+            ),
+            ("", "PersistentVolumeClaim") => (
+                "storage.k8s.io",
+                "storageclasses",
+                "storageclass.kubernetes.io/is-default-class",
+                "storageClassName",
+                "volume.beta.kubernetes.io/storage-class",
+            ),
+            _ => return Ok(()),
+        };
 
     let has_class =
         meta::at(object, &["spec", field]).is_some() || meta::annotation(object, legacy_annotation).is_some();
@@ -59,7 +60,7 @@ pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Res
         return Ok(());
     }
 
-    if let Some(name) = default_of(&admission.chain.context, group, resource, mark).await? {
+    if let Some(name) = default_class_name(&admission.chain.context, group, resource, default_annotation).await? {
         object["spec"][field] = json!(name);
     }
     Ok(())
@@ -99,16 +100,16 @@ pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Resul
 
 /// The priority class for pods that do not specify one.
 pub async fn default_priority(context: &Context) -> Result<Option<Value>, Status> {
-    let mut marked = list_all(context, "scheduling.k8s.io", "priorityclasses").await?;
-    marked.retain(|class| meta::bool_at(class, &["globalDefault"]));
+    let mut defaults = list_all(context, "scheduling.k8s.io", "priorityclasses").await?;
+    defaults.retain(|class| meta::bool_at(class, &["globalDefault"]));
     // If several are marked as default, the lowest priority wins.
-    Ok(marked.into_iter().min_by_key(|class| meta::i64_at(class, &["value"])))
+    Ok(defaults.into_iter().min_by_key(|class| meta::i64_at(class, &["value"])))
 }
 
 /// Only one priority class may be the default.
 pub async fn one_default_priority(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
-    let deletes = admission.operation == Operation::Delete;
-    if deletes
+    let is_delete = admission.operation == Operation::Delete;
+    if is_delete
         || !admission.call.kind.is("scheduling.k8s.io", "PriorityClass")
         || !meta::bool_at(object, &["globalDefault"])
     {
@@ -136,20 +137,22 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     if name.is_empty() {
         return Ok(());
     }
+
     let key = keys::object_of("node.k8s.io", "runtimeclasses", "", &name);
     let Some(class) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
         return reject(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     let class = class.decode();
+
     let overhead = meta::at(&class, &["overhead", "podFixed"]).cloned();
     match (&pod_overhead, &overhead) {
         (Some(pod_overhead), Some(fixed)) if pod_overhead != fixed => {
             return reject(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
         }
-
         (None, Some(fixed)) => pod["spec"]["overhead"] = fixed.clone(),
         _ => {}
     }
+
     let mut selector = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     for (key, value) in meta::map_at(&class, &["scheduling", "nodeSelector"]).into_iter().flatten() {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
@@ -166,6 +169,7 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     if !selector.is_empty() {
         pod["spec"]["nodeSelector"] = Value::Object(selector);
     }
+
     let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
     for toleration in meta::list_at(&class, &["scheduling", "tolerations"]) {
         if !tolerations.contains(toleration) {

@@ -40,15 +40,15 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
         return Ok(());
     }
 
-    let wanted = match &role {
+    let granted_rules = match &role {
         Some(role) => match policy.rules_of_role(role, &namespace) {
             Some(rules) => rules.to_vec(),
             None => return Err(Status::not_found(GROUP, &kind.plural, &role.name)),
         },
         None => rules_of(object),
     };
-    let held = policy.rules_for(&user, &namespace).0;
-    let Ok(missing) = uncovered(&held, &wanted) else {
+    let user_rules = policy.rules_for(&user, &namespace).0;
+    let Ok(missing) = uncovered(&user_rules, &granted_rules) else {
         let reason = "its rules expand to too many permissions to compare with yours; use fewer verbs, groups or resources per rule";
         return Err(admission.forbidden(meta::name(object), reason));
     };
@@ -58,7 +58,7 @@ pub async fn check_escalation(admission: &mut Admission<'_>, object: &Value) -> 
 
     let is_aggregated = |role: &Value| role.get("aggregationRule").is_some_and(|rule| !rule.is_null());
     if (is_aggregated(object) || admission.old.is_some_and(is_aggregated))
-        && uncovered(&held, &everything()) != Ok(Vec::new())
+        && uncovered(&user_rules, &all_permissions()) != Ok(Vec::new())
     {
         let reason = "must have cluster-admin privileges to use the aggregationRule";
         return Err(admission.forbidden(meta::name(object), reason));
@@ -86,7 +86,7 @@ fn role_attributes(verb: &str, resource: &str, name: &str, namespace: &str) -> A
 }
 
 /// All permissions. An aggregated role can acquire any rule, so its author must hold them all.
-fn everything() -> Vec<Rule> {
+fn all_permissions() -> Vec<Rule> {
     let wildcard = || vec!["*".to_string()];
     vec![
         Rule { verbs: wildcard(), api_groups: wildcard(), resources: wildcard(), ..Default::default() },
@@ -96,12 +96,12 @@ fn everything() -> Vec<Rule> {
 
 /// Whether an update changes only the fields that the garbage collector needs to change: owners and finalizers.
 fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
-    let rest = |object: &Value| {
+    let without_gc_fields = |object: &Value| {
         let mut rest = object.clone();
         for key in ["ownerReferences", "finalizers", "managedFields", "resourceVersion", "generation"] {
             meta::unset(&mut rest, key);
         }
         rest
     };
-    rest(old) == rest(new)
+    without_gc_fields(old) == without_gc_fields(new)
 }

@@ -27,7 +27,7 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
     }
 
     let old = stored.map(Stored::decode);
-    let wanted = names(&kind.kind, object);
+    let new_names = names(&kind.kind, object);
     let mut old_names = old.as_ref().map(|old| names(&kind.kind, old)).unwrap_or_default();
 
     let is_own =
@@ -40,7 +40,7 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
     }
 
     let now = context.now().as_second();
-    let recent = if is_own && !wanted.is_subset(&old_names) {
+    let recent = if is_own && !new_names.is_subset(&old_names) {
         recent_claims(context, call.key_namespace(), now).await?
     } else {
         BTreeMap::new()
@@ -49,11 +49,11 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
     claim_times::remove(object, kind);
     let times = times(old.as_ref().unwrap_or(&*object));
     // Times have one-second resolution. A later claim in the same second must still get a later time.
-    let since = |name: &String| {
+    let claim_time = |name: &String| {
         let rivals = wildcards_over(name).chain([name.clone()]).filter_map(|host| recent.get(&host));
-        if old_names.contains(name) { times.since(name) } else { rivals.max().map_or(now, |at| at + 1) }
+        if old_names.contains(name) { times.since(name) } else { rivals.max().map_or(now, |latest| latest + 1) }
     };
-    if let Some(value) = times.annotation(wanted.iter().map(|name| (name.as_str(), since(name)))) {
+    if let Some(value) = times.annotation(new_names.iter().map(|name| (name.as_str(), claim_time(name)))) {
         meta::set_annotation(object, CLAIMED_AT, &value);
     }
     Ok(())
@@ -61,23 +61,23 @@ pub async fn stamp(context: &Context, call: &Call, object: &mut Value, stored: O
 
 /// Whether the nodes serve an Ingress. One without a class belongs to the default class.
 pub async fn is_own_ingress(context: &Context, ingress: &Value) -> Result<bool, Status> {
-    let named =
+    let class_name =
         ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
     // The class returns when the controller is enabled again, and no claim may have been forged by then.
-    if context.config.disabled.ingress && named.is_none_or(|name| name == CLASS) {
+    if context.config.disabled.ingress && class_name.is_none_or(|name| name == CLASS) {
         return Ok(true);
     }
 
-    let is_meant = |class: &Value| {
-        named.map_or(meta::annotation(class, DEFAULT) == Some("true"), |name| name == meta::name(class))
+    let is_selected = |class: &Value| {
+        class_name.map_or(meta::annotation(class, DEFAULT) == Some("true"), |name| name == meta::name(class))
     };
     let classes = context.scan(&keys::prefix_of(NETWORKING, "ingressclasses")).await?;
     let mut classes = classes.kvs.iter().filter_map(|kv| skiff_json::from_slice::<Value>(&kv.value).ok());
-    Ok(classes.any(|class| is_meant(&class) && class["spec"]["controller"] == CONTROLLER))
+    Ok(classes.any(|class| is_selected(&class) && class["spec"]["controller"] == CONTROLLER))
 }
 
 fn times(object: &Value) -> ClaimTimes<'_> {
-    let created = meta::creation_timestamp(object).map_or(0, |at| at.as_second());
+    let created = meta::creation_timestamp(object).map_or(0, |time| time.as_second());
     ClaimTimes::new(created, meta::annotation(object, CLAIMED_AT))
 }
 
@@ -114,7 +114,7 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
         // Other classes' Ingresses are no rivals, and must not delay a claim.
         if !claims.is_empty() && meta::namespace(&other) != namespace && is_own_ingress(context, &other).await? {
             for (since, host) in claims {
-                recent.entry(host).and_modify(|at: &mut i64| *at = since.max(*at)).or_insert(since);
+                recent.entry(host).and_modify(|latest: &mut i64| *latest = since.max(*latest)).or_insert(since);
             }
         }
     }

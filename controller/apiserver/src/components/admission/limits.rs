@@ -10,8 +10,8 @@ use skiff_objects::size::{self, Size, TooLarge};
 use skiff_types::meta;
 
 async fn ranges(context: &Context, namespace: &str) -> Result<Vec<Value>, Status> {
-    let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;
-    Ok(found.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
+    let response = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;
+    Ok(response.kvs.iter().filter_map(|kv| skiff_json::from_slice(&kv.value).ok()).collect())
 }
 
 /// Whether LimitRanges apply to this write. A pod's resources only change through a resize.
@@ -30,10 +30,10 @@ pub async fn apply_defaults(admission: &Admission<'_>, object: &mut Value) -> Re
     if applies_to(admission) && admission.call.kind.is("", "Pod") && admission.operation == Operation::Create {
         let containers: usize =
             ["containers", "initContainers"].iter().map(|list| meta::list_at(object, &["spec", list]).len()).sum();
-        let mut added = 0;
+        let mut added_bytes = 0;
         for range in ranges(&admission.chain.context, admission.call.namespace()).await? {
-            added += containers * Size::of(&range["spec"]).bytes;
-            if added > size::BYTES_MAX {
+            added_bytes += containers * Size::of(&range["spec"]).bytes;
+            if added_bytes > size::BYTES_MAX {
                 return Err(TooLarge::Bytes.into());
             }
             limits::fill(object, &range);

@@ -43,13 +43,14 @@ pub use request::Admission;
 
 /// Runs admission for a stream or proxy request. Changes to its options are applied to the query.
 pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Status> {
-    let kind = call.kind.subresource(&call.info.subresource).map(|sub| sub.kind.clone()).unwrap_or_default();
-    let before = webhook::options(&kind, &call.query);
-    let mut options = before.clone();
+    let kind =
+        call.kind.subresource(&call.info.subresource).map(|subresource| subresource.kind.clone()).unwrap_or_default();
+    let original = webhook::options(&kind, &call.query);
+    let mut options = original.clone();
     let reviewed = Admission { chain, call, operation: Operation::Connect, old: None }.review(&mut options).await;
     call.log_audit_annotations();
     reviewed?;
-    if options != before {
+    if options != original {
         webhook::set_options(&kind, &mut call.query, &options);
     }
     Ok(())

@@ -24,13 +24,13 @@ pub async fn check_target_namespace(context: &Context, call: &Call) -> Result<Op
     }
 
     let key = keys::object_of("", "namespaces", "", namespace);
-    let mut found = context.read_key(&key, Consistency::Local).await?;
-    if found.is_none() {
-        found = context.read_key(&key, Consistency::Linearizable).await?;
+    let mut stored = context.read_key(&key, Consistency::Local).await?;
+    if stored.is_none() {
+        stored = context.read_key(&key, Consistency::Linearizable).await?;
     }
-    let found = found.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
+    let stored = stored.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
 
-    if meta::is_being_deleted(&found.decode()) {
+    if meta::is_being_deleted(&stored.decode()) {
         let reason = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let name = match &call.body {
             Body::Value(value) => meta::name(value).to_string(),
@@ -48,7 +48,7 @@ pub async fn check_target_namespace(context: &Context, call: &Call) -> Result<Op
         return Err(status);
     }
 
-    Ok(Some((key, found.revision)))
+    Ok(Some((key, stored.revision)))
 }
 
 /// Every namespace carries its name as a label.

@@ -24,16 +24,17 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
 
     let kind = admission.call.kind.clone();
     let old = admission.old;
-    let changes = |fields: &[&str]| old.is_none_or(|old| fields.iter().any(|at| old["spec"][at] != object["spec"][at]));
+    let has_changed =
+        |fields: &[&str]| old.is_none_or(|old| fields.iter().any(|field| old["spec"][field] != object["spec"][field]));
     let denial = match (kind.group.as_str(), kind.kind.as_str()) {
-        ("", "Service") if changes(&["ports", "externalIPs", "loadBalancerSourceRanges"]) => {
+        ("", "Service") if has_changed(&["ports", "externalIPs", "loadBalancerSourceRanges"]) => {
             let count = |field| list_at(object, &["spec", field]).len();
             match service_limits::excess(count("ports"), count("externalIPs"), count("loadBalancerSourceRanges")) {
                 None => foreign_address(admission, object).await?,
                 excess => excess,
             }
         }
-        ("networking.k8s.io", "NetworkPolicy") if changes(&["ingress", "egress", "policyTypes"]) => {
+        ("networking.k8s.io", "NetworkPolicy") if has_changed(&["ingress", "egress", "policyTypes"]) => {
             NetworkPolicy::new("", &object["spec"]).excess()
         }
         ("networking.k8s.io", "Ingress") => {
@@ -95,6 +96,7 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
     if ips.is_empty() {
         return Ok(None);
     }
+
     let added: BTreeSet<_> = ips.difference(&old_ips).copied().collect();
     let virtual_ip = *admission.chain.context.config.virtual_ip.borrow();
     if let Some(ip) = virtual_ip.filter(|ip| added.contains(ip)) {
@@ -113,9 +115,11 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
             }
             continue;
         }
-        let common: Vec<_> = ports(&other).intersection(&own_ports).copied().collect();
-        let has_new_port = common.iter().any(|port| !old_ports.contains(port));
-        let collides = |ip: &IpAddr| !common.is_empty() && ips.contains(ip) && (has_new_port || added.contains(ip));
+
+        let shared_ports: Vec<_> = ports(&other).intersection(&own_ports).copied().collect();
+        let has_new_port = shared_ports.iter().any(|port| !old_ports.contains(port));
+        let collides =
+            |ip: &IpAddr| !shared_ports.is_empty() && ips.contains(ip) && (has_new_port || added.contains(ip));
         let assigned = assigned_ips(&other).find(|ip| added.contains(ip));
         if let Some(ip) = assigned.or_else(|| external_ips(&other).into_iter().find(collides)) {
             let owner = meta::namespace(&other);
@@ -124,6 +128,7 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
             )));
         }
     }
+
     Ok(pooled.first().map(|ip| {
         format!("externalIP {ip} is in the load balancer pool; request it with loadBalancerClass skiff.dev/pool and loadBalancerIP")
     }))

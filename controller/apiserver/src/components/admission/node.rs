@@ -8,7 +8,7 @@ use crate::components::auth::user::{NODE_USER_PREFIX, NODES, UserInfo};
 use crate::storage::keys;
 use crate::storage::read::Consistency;
 use skiff_api::status::Status;
-use skiff_json::{Map, Value, json};
+use skiff_json::{Value, json};
 use skiff_types::keys::NODE_KEY_HASH;
 use skiff_types::meta;
 use skiff_types::node_labels::is_restricted;
@@ -51,14 +51,14 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         name => name,
     };
 
-    let sub = call.info.subresource.as_str();
+    let subresource = call.info.subresource.as_str();
     let reason = match (call.kind.group.as_str(), call.kind.kind.as_str()) {
         ("", "Node") => node_write(node, admission.operation, name, object, old),
-        ("", "Pod") => match (sub, admission.operation) {
+        ("", "Pod") => match (subresource, admission.operation) {
             ("", Operation::Create) => {
                 let key = keys::object_of("", "nodes", "", node);
                 let stored = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
-                let own_node = stored.map(|found| found.decode());
+                let own_node = stored.map(|stored| stored.decode());
                 mirror_pod(node, object, own_node.as_ref().map(meta::uid))
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),
@@ -69,7 +69,7 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         ("storage.k8s.io", "CSINode") if name != node => {
             Some("can only access CSINode with the same name as the requesting node".to_string())
         }
-        ("", "PersistentVolumeClaim") => claim_status(node, sub, object, old),
+        ("", "PersistentVolumeClaim") => claim_status(node, subresource, object, old),
         ("certificates.k8s.io", "CertificateSigningRequest") => certificate(node, object),
         _ => None,
     };
@@ -137,8 +137,8 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         [owner] => owner,
         _ => return owner_error("a single"),
     };
-    let is = |key: &str, value: &str| meta::str_at(owner, &[key]) == value;
-    if !is("apiVersion", "v1") || !is("kind", "Node") || !is("name", node) {
+    let owner_has = |key: &str, value: &str| meta::str_at(owner, &[key]) == value;
+    if !owner_has("apiVersion", "v1") || !owner_has("kind", "Node") || !owner_has("name", node) {
         return owner_error("an");
     }
     if owner["controller"] != true {
@@ -148,30 +148,30 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
         return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
     }
     let Some(own_uid) = own_uid else { return Some(format!("node {node:?} does not exist, so it cannot own pods")) };
-    if !is("uid", own_uid) {
-        let got = meta::str_at(owner, &["uid"]);
-        return Some(format!("node {node} UID mismatch: expected {own_uid} got {got}"));
+    if !owner_has("uid", own_uid) {
+        let actual_uid = meta::str_at(owner, &["uid"]);
+        return Some(format!("node {node} UID mismatch: expected {own_uid} got {actual_uid}"));
     }
 
     // Remove the mirror annotation, which would hide the pod's references.
-    let mut bare = pod.clone();
-    meta::unset(&mut bare, "annotations");
-    let mut named: Vec<&str> = used_by("", &bare).into_iter().map(|(resource, ..)| resource).collect();
+    let mut unannotated = pod.clone();
+    meta::unset(&mut unannotated, "annotations");
+    let mut resources: Vec<&str> = used_by("", &unannotated).into_iter().map(|(resource, ..)| resource).collect();
     let volumes = meta::list_at(pod, &["spec", "volumes"]);
     if !meta::list_at(pod, &["spec", "resourceClaims"]).is_empty() {
-        named.push("resourceclaims");
+        resources.push("resourceclaims");
     }
     let sources = || volumes.iter().flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
     if sources().any(|source| source.get("serviceAccountToken").is_some_and(|token| !token.is_null())) {
-        named.push("serviceaccounts");
+        resources.push("serviceaccounts");
     }
     if sources().any(|source| source.get("clusterTrustBundle").is_some_and(|bundle| !bundle.is_null())) {
-        named.push("clustertrustbundles");
+        resources.push("clustertrustbundles");
     }
 
     let order =
         ["serviceaccounts", "secrets", "configmaps", "clustertrustbundles", "persistentvolumeclaims", "resourceclaims"];
-    let first = order.iter().find(|resource| named.contains(resource))?;
+    let first = order.iter().find(|resource| resources.contains(resource))?;
     let referenced = if *first == "serviceaccounts" { "a service account" } else { first };
     Some(format!("node {node:?} can not create pods that reference {referenced}"))
 }
@@ -181,8 +181,8 @@ fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
         return Some(reason);
     }
 
-    let map = |fields: Option<&Map>| fields.cloned().unwrap_or_default();
-    if map(meta::labels(new)) != map(meta::labels(old)) {
+    let labels = |pod: &Value| meta::labels(pod).cloned().unwrap_or_default();
+    if labels(new) != labels(old) {
         return Some(format!("node {node:?} cannot update labels through pod status"));
     }
 
@@ -205,11 +205,12 @@ fn lease(node: &str, namespace: &str, name: &str) -> Option<String> {
     (name != node).then(|| "can only access node lease with the same name as the requesting node".into())
 }
 
-fn claim_status(node: &str, sub: &str, new: &Value, old: &Value) -> Option<String> {
-    if sub != "status" {
+fn claim_status(node: &str, subresource: &str, new: &Value, old: &Value) -> Option<String> {
+    if subresource != "status" {
         return Some("may only update PVC status".into());
     }
-    let rest = |object: &Value| {
+
+    let protected_fields = |object: &Value| {
         let mut rest = object.clone();
         meta::unset(&mut rest, "resourceVersion");
         meta::unset(&mut rest, "managedFields");
@@ -220,7 +221,7 @@ fn claim_status(node: &str, sub: &str, new: &Value, old: &Value) -> Option<Strin
         }
         rest
     };
-    (rest(new) != rest(old)).then(|| {
+    (protected_fields(new) != protected_fields(old)).then(|| {
         format!("node {node:?} is not allowed to update fields other than status.capacity and status.conditions")
     })
 }
@@ -298,7 +299,7 @@ pub fn token(
         return reject("node requested token bound to a pod scheduled on a different node");
     }
 
-    let wanted = match meta::list_at(request, &["spec", "audiences"]) {
+    let requested_audience = match meta::list_at(request, &["spec", "audiences"]) {
         [] => "",
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return reject("node may only request 0 or 1 audiences"),
@@ -307,14 +308,13 @@ pub fn token(
         .iter()
         .flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
     let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken").filter(|token| token.is_object()));
-    if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted)
-        || driver_audiences.iter().any(|audience| audience == wanted)
-    {
+    let is_projected = tokens.any(|token| meta::str_at(token, &["audience"]) == requested_audience);
+    if is_projected || driver_audiences.iter().any(|audience| audience == requested_audience) {
         return Ok(());
     }
 
     reject(&format!(
-        "audience {wanted:?} not found in pod spec volume, {} is not authorized to request service account tokens for this audience",
+        "audience {requested_audience:?} not found in pod spec volume, {} is not authorized to request service account tokens for this audience",
         user.name
     ))
 }

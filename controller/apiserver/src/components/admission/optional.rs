@@ -125,24 +125,24 @@ impl OptionalPlugins {
 }
 
 impl PluginConfiguration {
-    /// `from` is the parent configuration file, against which relative paths are resolved.
-    fn selectors(self, from: &Path) -> anyhow::Result<BTreeMap<String, Labels>> {
+    /// `parent_file` is the parent configuration file, against which relative paths are resolved.
+    fn selectors(self, parent_file: &Path) -> anyhow::Result<BTreeMap<String, Labels>> {
         anyhow::ensure!(self.name == "PodNodeSelector", "only PodNodeSelector accepts a configuration");
 
         let config = match (self.configuration, self.path) {
             (Some(config), _) => config,
             (None, Some(path)) => {
-                let path = from.parent().unwrap_or(Path::new(".")).join(path);
+                let path = parent_file.parent().unwrap_or(Path::new(".")).join(path);
                 config_file::load(&path, |text| skiff_objects::yaml::from_str(text).map_err(|error| error.to_string()))?
             }
             (None, None) => NodeSelectors::default(),
         };
 
-        let read = |(name, text): (String, String)| {
+        let parse_selector = |(name, text): (String, String)| {
             let labels = labels(&text).map_err(|reason| anyhow::anyhow!("{name}: {reason}"))?;
             Ok((name, labels))
         };
-        config.pod_node_selector_plugin_config.into_iter().map(read).collect()
+        config.pod_node_selector_plugin_config.into_iter().map(parse_selector).collect()
     }
 }
 
@@ -166,35 +166,35 @@ pub(super) fn adds_image(pod: &Value, old: Option<&Value>) -> bool {
     old.is_none_or(|old| !images(pod).is_subset(&images(old)))
 }
 
-fn each_container(pod: &mut Value, mut act: impl FnMut(&mut Map)) {
+fn each_container(pod: &mut Value, mut visit: impl FnMut(&mut Map)) {
     for list in CONTAINERS {
         let containers = pod.get_mut("spec").and_then(|spec| spec.get_mut(list)).and_then(Value::as_array_mut);
-        containers.into_iter().flatten().filter_map(Value::as_object_mut).for_each(&mut act);
+        containers.into_iter().flatten().filter_map(Value::as_object_mut).for_each(&mut visit);
     }
 }
 
 /// Adds a toleration for each requested extended resource. Nodes with such devices are tainted with the resource's
 /// name.
 fn tolerate_extended(pod: &mut Value) {
-    let mut wanted = BTreeSet::new();
+    let mut extended_resources = BTreeSet::new();
     for list in ["containers", "initContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
             let requests = meta::map_at(container, &["resources", "requests"]).into_iter().flatten();
             let is_extended = |name: &&String| {
                 name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
             };
-            wanted.extend(requests.map(|(name, _)| name).filter(is_extended).cloned());
+            extended_resources.extend(requests.map(|(name, _)| name).filter(is_extended).cloned());
         }
     }
 
     let mut tolerations = meta::list_at(pod, &["spec", "tolerations"]).to_vec();
-    for name in &wanted {
+    for name in &extended_resources {
         let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
         if !tolerations.contains(&toleration) {
             tolerations.push(toleration);
         }
     }
-    if !wanted.is_empty() {
+    if !extended_resources.is_empty() {
         pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
 }

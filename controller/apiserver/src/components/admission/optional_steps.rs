@@ -10,9 +10,9 @@ use skiff_types::meta;
 
 /// Applies the optional mutations to a write of the pod's main resource.
 pub async fn mutate(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {
-    let rules = &admission.chain.optional;
-    rules.mutate(pod, admission.old);
-    let Some(selectors) = rules.node_selectors.as_ref().filter(|_| admission.operation == Operation::Create) else {
+    let plugins = &admission.chain.optional;
+    plugins.mutate(pod, admission.old);
+    let Some(selectors) = plugins.node_selectors.as_ref().filter(|_| admission.operation == Operation::Create) else {
         return Ok(());
     };
 
@@ -20,7 +20,7 @@ pub async fn mutate(admission: &Admission<'_>, pod: &mut Value) -> Result<(), St
     let name = admission.call.namespace();
     let key = keys::object_of("", "namespaces", "", name);
     let namespace =
-        admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|found| found.decode());
+        admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|stored| stored.decode());
     let annotation = namespace.as_ref().and_then(|namespace| meta::annotation(namespace, NODE_SELECTOR));
 
     let configured = |name: &str| selectors.get(name).cloned().unwrap_or_default();
@@ -38,8 +38,8 @@ pub async fn mutate(admission: &Admission<'_>, pod: &mut Value) -> Result<(), St
 
 /// Rejects a pull policy that a webhook or policy changed after mutation.
 pub fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
-    let is_own = admission.call.kind.is("", "Pod") && admission.call.info.subresource.is_empty();
-    let is_enforced = admission.chain.optional.pulls_always && is_own && admission.operation != Operation::Delete;
+    let is_pod_write = admission.call.kind.is("", "Pod") && admission.call.info.subresource.is_empty();
+    let is_enforced = admission.chain.optional.pulls_always && is_pod_write && admission.operation != Operation::Delete;
     if !is_enforced || !adds_image(pod, admission.old) {
         return Ok(());
     }

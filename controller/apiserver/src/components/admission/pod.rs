@@ -68,14 +68,14 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
 }
 
 /// Adds the volume with token, CA and namespace, and mounts it where nothing is mounted yet.
-fn mount_token(pod: &mut Value, outside: &Environment) {
+fn mount_token(pod: &mut Value, environment: &Environment) {
     let volumes = meta::list_at(pod, &["spec", "volumes"]).to_vec();
     let existing = volumes
         .iter()
         .map(|volume| meta::str_at(volume, &["name"]))
         .find(|name| name.starts_with("kube-api-access-"))
         .map(String::from);
-    let name = existing.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(outside)));
+    let name = existing.clone().unwrap_or_else(|| format!("kube-api-access-{}", random_suffix(environment)));
 
     let mut is_needed = false;
     for list in ["initContainers", "containers"] {
@@ -139,7 +139,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
     }
 
     let class = meta::str_at(pod, &["spec", "priorityClassName"]).to_string();
-    let of_class = |class: &Value| {
+    let settings_of = |class: &Value| {
         let policy = match meta::str_at(class, &["preemptionPolicy"]) {
             "" => "PreemptLowerPriority",
             policy => policy,
@@ -150,7 +150,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         "" => match super::classes::default_priority(&admission.chain.context).await? {
             Some(default) => {
                 pod["spec"]["priorityClassName"] = json!(meta::name(&default));
-                of_class(&default)
+                settings_of(&default)
             }
             None => (0, "PreemptLowerPriority".to_string()),
         },
@@ -158,11 +158,11 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         "system-cluster-critical" => (2_000_000_000, "PreemptLowerPriority".to_string()),
         name => {
             let key = keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
-            let Some(found) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
+            let Some(stored) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
                 let reason = format!("no PriorityClass with name {name} was found");
                 return Err(admission.forbidden(meta::name(pod), &reason));
             };
-            of_class(&found.decode())
+            settings_of(&stored.decode())
         }
     };
 
@@ -193,13 +193,13 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
 /// The kind of credentials that a pod refers to, if any.
 fn credentials_of(pod: &Value) -> Option<&'static str> {
     // Leave out the mirror annotation, which would hide the pod's references.
-    let bare = json!({"spec": pod["spec"]});
+    let spec_only = json!({"spec": pod["spec"]});
     let volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
     let mut sources = volumes.flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
 
     if !meta::str_at(pod, &["spec", "serviceAccountName"]).is_empty() {
         Some("service accounts")
-    } else if used_by("", &bare).into_iter().any(|(resource, ..)| resource == "secrets") {
+    } else if used_by("", &spec_only).into_iter().any(|(resource, ..)| resource == "secrets") {
         Some("secrets")
     } else {
         sources.any(|source| source.get("serviceAccountToken").is_some()).then_some("service account tokens")

@@ -28,11 +28,11 @@ pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status>
         mirror_problem(pod).map(String::from)
     } else {
         let key = keys::object_of("", "serviceaccounts", admission.call.namespace(), account);
-        let mut found = admission.chain.context.read_key(&key, Consistency::Local).await?;
-        if found.is_none() {
-            found = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
+        let mut stored = admission.chain.context.read_key(&key, Consistency::Local).await?;
+        if stored.is_none() {
+            stored = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
         }
-        found.and_then(|account| unlisted_secret(pod, &account.decode()))
+        stored.and_then(|account| unlisted_secret(pod, &account.decode()))
     };
 
     problem.map_or(Ok(()), |reason| Err(admission.forbidden(meta::name(pod), &reason)))
@@ -60,26 +60,34 @@ fn unlisted_secret(pod: &Value, account: &Value) -> Option<String> {
         return None;
     }
 
-    let mut uses: Vec<(&str, &str, &str)> = Vec::new();
+    let mut references: Vec<(&str, &str, &str)> = Vec::new();
     for volume in meta::list_at(pod, &["spec", "volumes"]) {
-        uses.push(("volume with secret.secretName", meta::str_at(volume, &["secret", "secretName"]), "secrets"));
+        references.push(("volume with secret.secretName", meta::str_at(volume, &["secret", "secretName"]), "secrets"));
         for source in meta::list_at(volume, &["projected", "sources"]) {
-            uses.push(("projected volume with secret.name", meta::str_at(source, &["secret", "name"]), "secrets"));
+            references.push((
+                "projected volume with secret.name",
+                meta::str_at(source, &["secret", "name"]),
+                "secrets",
+            ));
         }
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
             for variable in meta::list_at(container, &["env"]) {
                 let name = meta::str_at(variable, &["valueFrom", "secretKeyRef", "name"]);
-                uses.push(("env with secretKeyRef.name", name, "secrets"));
+                references.push(("env with secretKeyRef.name", name, "secrets"));
             }
             for source in meta::list_at(container, &["envFrom"]) {
-                uses.push(("envFrom with secretRef.name", meta::str_at(source, &["secretRef", "name"]), "secrets"));
+                references.push((
+                    "envFrom with secretRef.name",
+                    meta::str_at(source, &["secretRef", "name"]),
+                    "secrets",
+                ));
             }
         }
     }
     for secret in meta::list_at(pod, &["spec", "imagePullSecrets"]) {
-        uses.push(("imagePullSecrets with name", meta::str_at(secret, &["name"]), "imagePullSecrets"));
+        references.push(("imagePullSecrets with name", meta::str_at(secret, &["name"]), "imagePullSecrets"));
     }
 
     let listed: std::collections::HashSet<(&str, &str)> = ["secrets", "imagePullSecrets"]
@@ -88,8 +96,8 @@ fn unlisted_secret(pod: &Value, account: &Value) -> Option<String> {
             meta::list_at(account, &[list]).iter().map(move |entry| (list, meta::str_at(entry, &["name"])))
         })
         .collect();
-    let (place, name, _) =
-        uses.into_iter().find(|(_, name, list)| !name.is_empty() && !listed.contains(&(*list, *name)))?;
+    let (usage, name, _) =
+        references.into_iter().find(|(_, name, list)| !name.is_empty() && !listed.contains(&(*list, *name)))?;
     let account = meta::name(account);
-    Some(format!("{place}={name:?} is not allowed because service account {account} does not reference that secret"))
+    Some(format!("{usage}={name:?} is not allowed because service account {account} does not reference that secret"))
 }

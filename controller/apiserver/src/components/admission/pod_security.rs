@@ -18,9 +18,9 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         return Ok(());
     }
 
-    let sub = admission.call.info.subresource.as_str();
+    let subresource = admission.call.info.subresource.as_str();
     let kind = admission.call.kind.clone();
-    if kind.is("", "Namespace") && sub.is_empty() {
+    if kind.is("", "Namespace") && subresource.is_empty() {
         if let Some(old) = admission.old {
             warn_about_existing_pods(admission, old, object).await?;
         }
@@ -28,8 +28,9 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     }
 
     let is_pod = kind.is("", "Pod");
-    let may_change_code =
-        || matches!(sub, "" | "ephemeralcontainers") && admission.old.is_none_or(|old| changes_code(old, object));
+    let may_change_code = || {
+        matches!(subresource, "" | "ephemeralcontainers") && admission.old.is_none_or(|old| changes_code(old, object))
+    };
     if is_pod && !may_change_code() {
         return Ok(());
     }
@@ -38,23 +39,23 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         _ if is_pod => Some(object),
         path => path.and_then(|path| meta::at(object, path)),
     };
-    let Some(template) = template.filter(|_| is_pod || sub.is_empty()) else { return Ok(()) };
+    let Some(template) = template.filter(|_| is_pod || subresource.is_empty()) else { return Ok(()) };
 
     let key = keys::object_of("", "namespaces", "", admission.call.namespace());
     let Some(namespace) = admission.chain.context.read_key(&key, Consistency::Local).await? else { return Ok(()) };
     let namespace = namespace.decode();
 
-    let enforced = SecurityPolicy::of(&namespace, "enforce");
-    let violations = enforced.violations(template);
+    let enforce_policy = SecurityPolicy::of(&namespace, "enforce");
+    let violations = enforce_policy.violations(template);
     if is_pod && !violations.is_empty() {
-        let reason = format!("violates {}", enforced.describe(&violations));
+        let reason = format!("violates {}", enforce_policy.describe(&violations));
         return Err(admission.forbidden(meta::name(object), &reason));
     }
 
-    let warned = SecurityPolicy::of(&namespace, "warn");
-    let violations = warned.violations(template);
+    let warn_policy = SecurityPolicy::of(&namespace, "warn");
+    let violations = warn_policy.violations(template);
     if !violations.is_empty() {
-        admission.call.warn(format!("would violate {}", warned.describe(&violations)));
+        admission.call.warn(format!("would violate {}", warn_policy.describe(&violations)));
     }
     Ok(())
 }
@@ -72,8 +73,8 @@ fn changes_code(old: &Value, new: &Value) -> bool {
             || key.contains("seccomp.security.alpha.kubernetes.io/")
     };
     let mut annotations = meta::map_at(new, &["metadata", "annotations"]).into_iter().flatten();
-    !old["spec"].is_copy_of(&new["spec"]) && !images(old).eq(images(new))
-        || annotations.any(|(key, value)| is_profile(key) && meta::annotation(old, key) != value.as_str())
+    let has_new_images = !old["spec"].is_copy_of(&new["spec"]) && !images(old).eq(images(new));
+    has_new_images || annotations.any(|(key, value)| is_profile(key) && meta::annotation(old, key) != value.as_str())
 }
 
 /// Warns about existing pods that violate a stricter new level.
@@ -94,10 +95,10 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
         if violations.is_empty() {
             continue;
         }
-        let faults = reasons(&violations);
-        match groups.iter_mut().find(|(known, _)| *known == faults) {
+        let summary = reasons(&violations);
+        match groups.iter_mut().find(|(group_summary, _)| *group_summary == summary) {
             Some((_, names)) => names.push(meta::name(&pod).to_string()),
-            None => groups.push((faults, vec![meta::name(&pod).to_string()])),
+            None => groups.push((summary, vec![meta::name(&pod).to_string()])),
         }
     }
     if groups.is_empty() {
@@ -107,14 +108,14 @@ async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, ne
     admission
         .call
         .warn(format!("existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{policy}\""));
-    for (faults, names) in groups {
+    for (summary, names) in groups {
         let first = names.first().map(String::as_str).unwrap_or_default();
         let others = match names.len() - 1 {
             0 => String::new(),
             1 => " (and 1 other pod)".into(),
             other_count => format!(" (and {other_count} other pods)"),
         };
-        admission.call.warn(format!("{first}{others}: {faults}"));
+        admission.call.warn(format!("{first}{others}: {summary}"));
     }
     Ok(())
 }

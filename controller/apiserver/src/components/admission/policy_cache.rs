@@ -112,9 +112,9 @@ impl Policies {
 
     /// The active policies for a write. Waits for the initial sync after startup.
     pub async fn active(&self, store: &ObjectStore) -> Result<Arc<ActivePolicies>, Status> {
-        let (known, revision) = self.tables.with_revision(|tables, revision| (tables.active.clone(), revision));
+        let (cached, revision) = self.tables.with_revision(|tables, revision| (tables.active.clone(), revision));
         if revision > 0 {
-            return Ok(known);
+            return Ok(cached);
         }
         self.tables.catch_up_local(store).await?;
         Ok(self.now())
@@ -122,8 +122,8 @@ impl Policies {
 
     /// Waits until the active policies differ from `before`.
     pub async fn changed(&self, before: &Arc<ActivePolicies>) {
-        let mut reached = self.tables.reached();
-        while Arc::ptr_eq(before, &self.now()) && reached.changed().await.is_ok() {}
+        let mut revisions = self.tables.reached();
+        while Arc::ptr_eq(before, &self.now()) && revisions.changed().await.is_ok() {}
     }
 
     /// After a write to a policy or binding, waits until this server enforces it.

@@ -31,10 +31,10 @@ pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Va
         return Ok(Vec::new());
     }
 
-    let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
+    let quotas = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
     let new = &*chargeable(call, new);
     let mut puts = Vec::new();
-    for kv in &found.kvs {
+    for kv in &quotas.kvs {
         let Ok(current) = skiff_json::from_slice::<Value>(&kv.value) else { continue };
         let charged = quota::charge(&current, &call.kind, new, old)
             .map_err(|error| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &error.0))?;

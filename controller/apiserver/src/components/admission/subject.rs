@@ -152,11 +152,11 @@ impl<'a> Subject<'a> {
                 return Ok(Some(object.clone()));
             }
             let key = keys::object_of("", "namespaces", "", &self.namespace);
-            let mut found = self.chain.context.read_key(&key, Consistency::Local).await?;
-            if found.is_none() {
-                found = self.chain.context.read_key(&key, Consistency::Linearizable).await?;
+            let mut stored = self.chain.context.read_key(&key, Consistency::Local).await?;
+            if stored.is_none() {
+                stored = self.chain.context.read_key(&key, Consistency::Linearizable).await?;
             }
-            Ok::<_, Status>(found.map(|found| found.decode()))
+            Ok::<_, Status>(stored.map(|stored| stored.decode()))
         };
         Ok(self.namespace_object.get_or_try_init(|| read).await?.as_ref())
     }
@@ -168,17 +168,17 @@ impl<'a> Subject<'a> {
 
     /// Whether the subresource has its own kind, such as Binding, Scale or PodExecOptions.
     fn has_own_kind(&self) -> bool {
-        self.kind.subresource(&self.subresource).is_some_and(|sub| sub.kind != self.kind.kind)
+        self.kind.subresource(&self.subresource).is_some_and(|subresource| subresource.kind != self.kind.kind)
     }
 
     /// The kind whose schema applies to a mutated object, if there is one.
     pub fn schema_kind(&self, kind: &Arc<Kind>) -> Option<Arc<Kind>> {
-        let Some(sub) = kind.subresource(&self.subresource).filter(|_| self.has_own_kind()) else {
+        let Some(subresource) = kind.subresource(&self.subresource).filter(|_| self.has_own_kind()) else {
             return Some(kind.clone());
         };
-        let group = if sub.group.is_empty() { &kind.group } else { &sub.group };
-        let version = if sub.version.is_empty() { &kind.version } else { &sub.version };
-        self.kinds.for_subresource(group, version, &sub.kind)
+        let group = if subresource.group.is_empty() { &kind.group } else { &subresource.group };
+        let version = if subresource.version.is_empty() { &kind.version } else { &subresource.version };
+        self.kinds.for_subresource(group, version, &subresource.kind)
     }
 }
 

@@ -68,17 +68,17 @@ impl Webhooks {
     }
 
     pub async fn mutating(&self, store: &ObjectStore) -> Result<OrderedWebhooks, Status> {
-        self.loaded(store).await?;
+        self.wait_for_sync(store).await?;
         Ok(self.0.with(|table| table.mutating.ordered.clone()))
     }
 
     pub async fn validating(&self, store: &ObjectStore) -> Result<OrderedWebhooks, Status> {
-        self.loaded(store).await?;
+        self.wait_for_sync(store).await?;
         Ok(self.0.with(|table| table.validating.ordered.clone()))
     }
 
     /// Waits for the initial sync, so that no write bypasses webhooks after startup.
-    async fn loaded(&self, store: &ObjectStore) -> Result<(), Status> {
+    async fn wait_for_sync(&self, store: &ObjectStore) -> Result<(), Status> {
         match self.0.with_revision(|_, revision| revision) {
             0 => self.0.catch_up_local(store).await,
             _ => Ok(()),

@@ -23,15 +23,15 @@ const SYSTEM_ROOTS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The name that the server's certificate must have.
-pub fn host(behind: &ServiceBackend) -> String {
-    format!("{}.{}.svc", behind.name, behind.namespace)
+pub fn host(backend: &ServiceBackend) -> String {
+    format!("{}.{}.svc", backend.name, backend.namespace)
 }
 
 fn system_roots() -> Result<String, String> {
-    let named = std::env::var("SSL_CERT_FILE").ok();
-    let mut places = named.as_deref().into_iter().chain(SYSTEM_ROOTS);
-    places
-        .find_map(|place| std::fs::read_to_string(place).ok())
+    let configured = std::env::var("SSL_CERT_FILE").ok();
+    let mut paths = configured.as_deref().into_iter().chain(SYSTEM_ROOTS);
+    paths
+        .find_map(|path| std::fs::read_to_string(path).ok())
         .ok_or_else(|| "no system CA bundle found; set caBundle in the APIService".to_owned())
 }
 

@@ -28,11 +28,11 @@ pub async fn refresh_documents(aggregator: Arc<Aggregator>) -> TaskResult {
         let pending = available.map(|service| load(&aggregator, service));
         let fresh: DocumentMap = join_all(pending).await.into_iter().collect();
         let is_idle = fresh.is_empty();
-        let wait = if fresh.values().all(Option::is_some) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        let interval = if fresh.values().all(Option::is_some) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         aggregator.documents.replace(fresh);
         tokio::select! {
             changed = changes.changed() => changed?,
-            () = tokio::time::sleep(wait), if !is_idle => {}
+            () = tokio::time::sleep(interval), if !is_idle => {}
         }
     }
 }
@@ -65,20 +65,20 @@ async fn load(aggregator: &Aggregator, service: Arc<ApiService>) -> (String, Opt
     (service.name.clone(), document)
 }
 
-async fn json_of(aggregator: &Aggregator, service: &ApiService, path: &str) -> Result<Value, String> {
+async fn fetch_json(aggregator: &Aggregator, service: &ApiService, path: &str) -> Result<Value, String> {
     let bytes = backend::get(aggregator, service, path, "application/json").await?;
     skiff_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))
 }
 
 async fn fetch_documents(aggregator: &Aggregator, service: &ApiService) -> Result<GroupDocuments, String> {
     let path = service.path();
-    let (listed, v3, v2) = tokio::join!(
-        json_of(aggregator, service, &path),
-        json_of(aggregator, service, "/openapi/v3"),
-        json_of(aggregator, service, "/openapi/v2"),
+    let (discovery, v3, v2) = tokio::join!(
+        fetch_json(aggregator, service, &path),
+        fetch_json(aggregator, service, "/openapi/v3"),
+        fetch_json(aggregator, service, "/openapi/v2"),
     );
 
-    let resources = aggregation::entries(&listed?, &service.group, &service.version);
+    let resources = aggregation::entries(&discovery?, &service.group, &service.version);
 
     // An older server has no OpenAPI v3 document, and a minimal one has no OpenAPI at all.
     let v3 = v3.unwrap_or_default();

@@ -47,12 +47,13 @@ impl FrontProxy {
             return Ok(credentials.clone());
         }
 
-        let failed = |error: &dyn std::fmt::Display| {
+        let to_status = |error: &dyn std::fmt::Display| {
             Status::service_unavailable(format!("failed to issue the front proxy certificate: {error}"))
         };
-        let ca = Ca::load(authority(store).await.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
-        let pair = ca.issue(&Subject::User { name: NAME.into(), group: None }).map_err(|error| failed(&error))?;
-        let client_cert = ReloadableCert::new(pair).map_err(|error| failed(&error))?;
+        let ca =
+            Ca::load(authority(store).await.map_err(|error| to_status(&error))?).map_err(|error| to_status(&error))?;
+        let pair = ca.issue(&Subject::User { name: NAME.into(), group: None }).map_err(|error| to_status(&error))?;
+        let client_cert = ReloadableCert::new(pair).map_err(|error| to_status(&error))?;
         let credentials = Arc::new(ProxyCredentials { authority: ca.certificate().to_owned(), own: client_cert });
 
         *cached = Some(credentials.clone());
@@ -62,11 +63,11 @@ impl FrontProxy {
     /// Adds the front proxy CA to the listener's trust roots, once the store is readable.
     pub async fn add_to_trust(self, store: ObjectStore, trust: Trust) -> TaskResult {
         loop {
-            let known = match self.credentials(&store).await {
+            let result = match self.credentials(&store).await {
                 Ok(credentials) => trust.set_proxy_cas(&credentials.authority).map_err(|error| error.to_string()),
                 Err(status) => Err(status.message),
             };
-            if tasks::report(known.map_err(|reason| format!("loading the front proxy CA: {reason}"))).is_some() {
+            if tasks::report(result.map_err(|reason| format!("loading the front proxy CA: {reason}"))).is_some() {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -81,9 +82,9 @@ async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
         // Check before the read: if the keys were already loaded, a decryption failure is permanent.
         let has_keys = store.has_keys();
         let request = RangeRequest { range: KeyRange::key(FRONT_PROXY_KEY), ..Default::default() };
-        let found = store.store().range(request).await?;
-        let known = found.kvs.first();
-        match known.map(|kv| store.decrypt(kv)) {
+        let response = store.store().range(request).await?;
+        let stored = response.kvs.first();
+        match stored.map(|kv| store.decrypt(kv)) {
             Some(Ok(value)) => {
                 let Record { certificate, key } = skiff_json::from_slice(&value)?;
                 return Ok(CertPair { certificate, key });
@@ -96,7 +97,7 @@ async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
         let CertPair { certificate, key } = Ca::generate()?.pair().clone();
         let put = Op::put(FRONT_PROXY_KEY, skiff_json::to_vec(&Record { certificate, key })?);
         // If another server wins the race, the next iteration loads its CA.
-        let unchanged = Compare::mod_revision(FRONT_PROXY_KEY, known.map_or(0, |kv| kv.mod_revision));
+        let unchanged = Compare::mod_revision(FRONT_PROXY_KEY, stored.map_or(0, |kv| kv.mod_revision));
         store.txn(Txn { compare: vec![unchanged], ..Txn::of(put) }).await?;
     }
 }

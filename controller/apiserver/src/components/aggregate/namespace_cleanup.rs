@@ -21,10 +21,10 @@ const PAGE_SIZE: usize = 500;
 /// Objects remain, or a server's discovery failed. Namespace deletion then waits, as upstream.
 pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace: &str) -> Result<(), Status> {
     let groups = aggregated_groups(aggregator).await;
-    let emptied = groups.iter().map(|other| async move {
-        let service = &other.service;
-        let unknown = || format!("discovery failed for {}: its server does not respond", service.path());
-        let document = other.document.as_ref().ok_or_else(unknown)?;
+    let deletions = groups.iter().map(|group| async move {
+        let service = &group.service;
+        let discovery_error = || format!("discovery failed for {}: its server does not respond", service.path());
+        let document = group.document.as_ref().ok_or_else(discovery_error)?;
         for resource in document.resources.iter().filter(|resource| is_deletable(resource)) {
             let path = format!("{}/namespaces/{namespace}/{}", service.path(), meta::str_at(resource, &["resource"]));
             delete_all(aggregator, service, user, &path, supports_verb(resource, "deletecollection")).await?;
@@ -33,7 +33,7 @@ pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace:
     });
 
     let to_status = |reason| Status::service_unavailable(format!("cannot delete namespace {namespace} yet: {reason}"));
-    try_join_all(emptied).await.map(drop).map_err(to_status)
+    try_join_all(deletions).await.map(drop).map_err(to_status)
 }
 
 /// Whether the resource is namespaced and deletable. Read-only resources, such as metrics and reviews, need no cleanup.
@@ -45,7 +45,7 @@ fn is_deletable(resource: &Value) -> bool {
 }
 
 fn supports_verb(resource: &Value, verb: &str) -> bool {
-    meta::list_at(resource, &["verbs"]).iter().any(|known| known == verb)
+    meta::list_at(resource, &["verbs"]).iter().any(|supported| supported == verb)
 }
 
 /// Deletes all objects at a path, with `deletecollection` if it is supported.
@@ -59,9 +59,9 @@ async fn delete_all(
     let send =
         async |method, path: &str| backend::send(aggregator, service, user, (method, path), "application/json").await;
     let remaining = async || {
-        let listed = send(Method::GET, &format!("{path}?limit={PAGE_SIZE}")).await?;
-        let listed: Value = skiff_json::from_slice(&listed).map_err(|error| format!("{path}: {error}"))?;
-        Ok::<_, String>(meta::list_at(&listed, &["items"]).iter().map(|item| meta::name(item).to_owned()).collect())
+        let list = send(Method::GET, &format!("{path}?limit={PAGE_SIZE}")).await?;
+        let list: Value = skiff_json::from_slice(&list).map_err(|error| format!("{path}: {error}"))?;
+        Ok::<_, String>(meta::list_at(&list, &["items"]).iter().map(|item| meta::name(item).to_owned()).collect())
     };
 
     let names: Vec<String> = remaining().await?;

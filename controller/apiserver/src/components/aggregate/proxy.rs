@@ -71,8 +71,8 @@ async fn exchange(
     request: Request<Body>,
 ) -> Result<Response, String> {
     let (mut parts, body) = request.into_parts();
-    let from = parts.extensions.get::<PeerSource>().map(|source| source.address);
-    let mut headers = relay::forwarded_headers(&parts.headers, from);
+    let peer_address = parts.extensions.get::<PeerSource>().map(|source| source.address);
+    let mut headers = relay::forwarded_headers(&parts.headers, peer_address);
     let host = service.backend.as_ref().map(host).unwrap_or_default();
     headers.insert(HOST, HeaderValue::from_str(&host).map_err(|error| error.to_string())?);
     remote::write(&mut headers, user)?;

@@ -71,9 +71,9 @@ impl ApiServices {
     }
 
     async fn notify_changes(&self) {
-        let mut reached = self.table.reached();
+        let mut revisions = self.table.reached();
         let mut previous = BTreeMap::new();
-        while reached.changed().await.is_ok() {
+        while revisions.changed().await.is_ok() {
             let is_same = self.table.with(|table| {
                 let is_unchanged = table.by_name == previous;
                 if !is_unchanged {
@@ -125,8 +125,8 @@ impl ApiServices {
 
     /// The APIService of a group version, if an extension server serves it.
     pub fn backend_for(&self, group: &str, version: &str) -> Option<Arc<ApiService>> {
-        let is_it = |service: &&Arc<ApiService>| service.group == group && service.version == version;
-        self.table.with(|table| table.aggregated.iter().find(is_it).cloned())
+        let is_match = |service: &&Arc<ApiService>| service.group == group && service.version == version;
+        self.table.with(|table| table.aggregated.iter().find(is_match).cloned())
     }
 
     /// The same lookup for a discovery or OpenAPI path.

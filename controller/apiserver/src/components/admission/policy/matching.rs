@@ -94,18 +94,18 @@ pub struct PolicyMatches<'p, P> {
 
 /// Finds the policies that match a write, and their parameters.
 pub async fn find<'p, P>(
-    write: &PolicyRequest<'_>,
+    request: &PolicyRequest<'_>,
     object: &Value,
     policies: &'p [BoundPolicy<P>],
     head: impl Fn(&P) -> &PolicyCommon,
 ) -> Result<PolicyMatches<'p, P>, Status> {
-    let mut cases = PolicyMatches { matches: Vec::new(), denials: Vec::new() };
-    let subject = &write.subject;
+    let mut result = PolicyMatches { matches: Vec::new(), denials: Vec::new() };
+    let subject = &request.subject;
     let attributes = subject.attributes();
     let kinds = &subject.kinds;
-    let inputs = write.inputs(object, &subject.old, &Value::Null);
-    let namespace = write.selected_by(object);
-    let mut old_forms = VersionedObject::new(subject, &subject.old);
+    let inputs = request.inputs(object, &subject.old, &Value::Null);
+    let namespace = request.selected_by(object);
+    let mut old_versions = VersionedObject::new(subject, &subject.old);
 
     for (policy, bindings) in policies {
         let head = head(policy);
@@ -116,8 +116,8 @@ pub async fn find<'p, P>(
             }
 
             let params = params::collect(subject.chain, kinds, head.params.as_ref(), binding, &subject.namespace).await;
-            let old = old_forms.in_version(&converted).await;
-            let case = PolicyMatch {
+            let old = old_versions.in_version(&converted).await;
+            let matched = PolicyMatch {
                 policy: &**policy,
                 binding,
                 converted: converted.clone(),
@@ -128,17 +128,17 @@ pub async fn find<'p, P>(
             let old = match old {
                 Ok(old) => old,
                 Err(reason) => {
-                    cases.denials.extend(head.fails_closed.then(|| case.denial(reason)));
+                    result.denials.extend(head.fails_closed.then(|| matched.denial(reason)));
                     continue;
                 }
             };
             match params {
                 Ok(params) => {
-                    let case = PolicyMatch { old, params, ..case };
-                    cases.matches.push(case);
+                    let matched = PolicyMatch { old, params, ..matched };
+                    result.matches.push(matched);
                 }
                 Err(ParamError::Misconfigured(reason)) if head.fails_closed => {
-                    cases.denials.push(case.denial(format!("failed to configure binding: {reason}")));
+                    result.denials.push(matched.denial(format!("failed to configure binding: {reason}")));
                 }
                 Err(ParamError::Misconfigured(_)) => {}
                 Err(ParamError::Store(status)) => return Err(*status),
@@ -146,5 +146,5 @@ pub async fn find<'p, P>(
         }
     }
 
-    Ok(cases)
+    Ok(result)
 }

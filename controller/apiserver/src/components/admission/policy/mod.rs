@@ -38,29 +38,29 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
     if object.is_null() || !policies.mutating.iter().any(is_due) {
         return Ok(false);
     }
-    let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(false) };
-    let before = write.subject.endpoint_form(object).into_owned();
-    let PolicyMatches { matches, denials: refusals } =
-        matching::find(&write, &before, &policies.mutating, |policy| &policy.head).await?;
+    let Some(request) = PolicyRequest::of(admission, object).await? else { return Ok(false) };
+    let before = request.subject.endpoint_form(object).into_owned();
+    let PolicyMatches { matches, denials } =
+        matching::find(&request, &before, &policies.mutating, |policy| &policy.head).await?;
 
     let mut current = before.clone();
-    let mut failures: Vec<String> = refusals.iter().map(|denial| denial.message("policy")).collect();
+    let mut failures: Vec<String> = denials.iter().map(|denial| denial.message("policy")).collect();
     // Reinvoke the policies that request it if the first round changed anything.
     let rounds = if is_reinvocation { [true].as_slice() } else { &[false, true] };
     for (round, is_reinvocation) in rounds.iter().enumerate() {
         if round > 0 && current == before {
             break;
         }
-        for case in matches.iter().filter(|case| !is_reinvocation || case.policy.is_reinvoked) {
-            if let Err(reason) = apply_policy(&write, case, &mut current).await
-                && case.policy.head.fails_closed
+        for matched in matches.iter().filter(|matched| !is_reinvocation || matched.policy.is_reinvoked) {
+            if let Err(reason) = apply_policy(&request, matched, &mut current).await
+                && matched.policy.head.fails_closed
             {
-                failures.push(case.denial(reason).message("policy"));
+                failures.push(matched.denial(reason).message("policy"));
             }
         }
     }
     if let Some(first) = failures.first() {
-        let mut status = admission.forbidden(&write.subject.name, first);
+        let mut status = admission.forbidden(&request.subject.name, first);
         status.message = first.clone();
         status.reason = "Invalid".into();
         let causes = failures.iter().map(|failure| json!({"message": failure}));
@@ -70,7 +70,7 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
 
     let is_changed = current != before;
     if is_changed {
-        write.subject.put_back(admission, object, current);
+        request.subject.put_back(admission, object, current);
     }
     Ok(is_changed)
 }
@@ -78,19 +78,19 @@ pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, is_reinvo
 /// Applies one policy with each of its parameters, to the object in the version that the policy matches.
 async fn apply_policy(
     write: &PolicyRequest<'_>,
-    case: &PolicyMatch<'_, MutatingPolicy>,
+    matched: &PolicyMatch<'_, MutatingPolicy>,
     object: &mut Value,
 ) -> Result<(), String> {
     let subject = &write.subject;
-    let mut converted = versioned::convert_version(subject, object, &subject.kind, &case.converted).await?;
+    let mut converted = versioned::convert_version(subject, object, &subject.kind, &matched.converted).await?;
     let before = converted.clone();
 
     // The options of a stream have no schema, so only a JSON patch can change them.
-    let typed = subject.schema_kind(&case.converted);
-    let kind = typed.clone().unwrap_or_else(|| Arc::new(Kind::new("", "v1", meta::kind(object))));
-    let complete = |changed: &mut Value| {
+    let schema_kind = subject.schema_kind(&matched.converted);
+    let kind = schema_kind.clone().unwrap_or_else(|| Arc::new(Kind::new("", "v1", meta::kind(object))));
+    let normalize = |changed: &mut Value| {
         skiff_objects::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
-        let Some(kind) = &typed else { return Ok(()) };
+        let Some(kind) = &schema_kind else { return Ok(()) };
 
         let mut problems = Vec::new();
         decode::clean(changed, kind, &Value::Null, &mut problems)?;
@@ -100,14 +100,14 @@ async fn apply_policy(
         defaults::apply_defaults(kind, changed);
         Ok(())
     };
-    for param in &case.params {
-        let request = write.request(&case.converted);
-        let mut scope = AdmissionScope::of(&write.inputs(&converted, &case.old, &request));
-        case.policy.mutate(&mut scope, (param, &write.namespace), &kind, &mut converted, &complete)?;
+    for param in &matched.params {
+        let request = write.request(&matched.converted);
+        let mut scope = AdmissionScope::of(&write.inputs(&converted, &matched.old, &request));
+        matched.policy.mutate(&mut scope, (param, &write.namespace), &kind, &mut converted, &normalize)?;
     }
     // Skip the round trip if nothing changed, because conversion may be lossy.
     if converted != before {
-        *object = versioned::convert_version(subject, &converted, &case.converted, &subject.kind).await?;
+        *object = versioned::convert_version(subject, &converted, &matched.converted, &subject.kind).await?;
     }
     Ok(())
 }
@@ -119,27 +119,27 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
         return Ok(());
     }
 
-    let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
-    let object = write.subject.endpoint_form(object);
+    let Some(request) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
+    let object = request.subject.endpoint_form(object);
     let PolicyMatches { matches, denials } =
-        matching::find(&write, &object, &policies.validating, |policy| &policy.head).await?;
+        matching::find(&request, &object, &policies.validating, |policy| &policy.head).await?;
 
     let policy_kind = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
         denials.iter().map(|denial| (denial.message(policy_kind), "Invalid".into())).collect();
-    let mut forms = VersionedObject::new(&write.subject, &object);
-    for case in &matches {
-        match forms.in_version(&case.converted).await {
-            Ok(object) => evaluate(admission, &write, case, &object, &mut denied),
-            Err(error) if case.policy.head.fails_closed => {
-                denied.push((case.denial(error).message(policy_kind), "Invalid".into()))
+    let mut versions = VersionedObject::new(&request.subject, &object);
+    for matched in &matches {
+        match versions.in_version(&matched.converted).await {
+            Ok(object) => evaluate(admission, &request, matched, &object, &mut denied),
+            Err(error) if matched.policy.head.fails_closed => {
+                denied.push((matched.denial(error).message(policy_kind), "Invalid".into()))
             }
             Err(_) => {}
         }
     }
 
     let Some((message, reason)) = denied.into_iter().next() else { return Ok(()) };
-    let mut status = admission.forbidden(&write.subject.name, &message);
+    let mut status = admission.forbidden(&request.subject.name, &message);
     status.code = match reason.as_str() {
         "Forbidden" => 403,
         "Unauthorized" => 401,
@@ -155,22 +155,22 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
 fn evaluate(
     admission: &mut Admission<'_>,
     write: &PolicyRequest<'_>,
-    case: &PolicyMatch<'_, ValidatingPolicy>,
+    matched: &PolicyMatch<'_, ValidatingPolicy>,
     object: &Value,
     denied: &mut Vec<(String, String)>,
 ) {
-    let policy = &case.policy.head.name;
-    let binding = &case.binding.name;
-    let request = write.request(&case.converted);
-    let mut scope = AdmissionScope::of(&write.inputs(object, &case.old, &request));
+    let policy = &matched.policy.head.name;
+    let binding = &matched.binding.name;
+    let request = write.request(&matched.converted);
+    let mut scope = AdmissionScope::of(&write.inputs(object, &matched.old, &request));
 
-    for param in &case.params {
-        let result = case.policy.evaluate(&mut scope, param, &write.namespace);
+    for param in &matched.params {
+        let result = matched.policy.evaluate(&mut scope, param, &write.namespace);
         for failure in result.failures {
-            for action in &case.binding.actions {
+            for action in &matched.binding.actions {
                 match action.as_str() {
                     "Deny" => {
-                        let details = case.denial(failure.message.clone()).message("ValidatingAdmissionPolicy");
+                        let details = matched.denial(failure.message.clone()).message("ValidatingAdmissionPolicy");
                         denied.push((details, failure.reason.clone()));
                     }
                     "Warn" => admission.call.warn(format!(
@@ -186,7 +186,7 @@ fn evaluate(
                         );
                         let details = json!([{
                             "message": failure.message, "policy": policy, "binding": binding, "expressionIndex": failure.index,
-                            "validationActions": case.binding.actions,
+                            "validationActions": matched.binding.actions,
                         }]);
                         admission.call.annotations.push((VALIDATION_FAILURE.into(), details.to_string()));
                     }
@@ -195,7 +195,7 @@ fn evaluate(
         }
 
         for error in result.errors {
-            denied.push((case.denial(error).message("ValidatingAdmissionPolicy"), "Invalid".into()));
+            denied.push((matched.denial(error).message("ValidatingAdmissionPolicy"), "Invalid".into()));
         }
         for (key, value) in result.annotations {
             tracing::info!(

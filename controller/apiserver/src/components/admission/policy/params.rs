@@ -33,38 +33,38 @@ impl From<Status> for ParamError {
 pub async fn collect(
     chain: &AdmissionChain,
     kinds: &Registry,
-    wanted: Option<&ParamKind>,
+    param_kind: Option<&ParamKind>,
     binding: &Binding,
     namespace: &str,
 ) -> Result<Vec<Value>, ParamError> {
-    let Some(wanted) = wanted else { return Ok(vec![Value::Null]) };
+    let Some(param_kind) = param_kind else { return Ok(vec![Value::Null]) };
     let Some(reference) = &binding.params else { return Ok(vec![Value::Null]) };
 
-    let (group, version) = split_api_version(&wanted.api_version);
-    let Some(kind) = kinds.by_kind(group, version, &wanted.kind) else {
+    let (group, version) = split_api_version(&param_kind.api_version);
+    let Some(kind) = kinds.by_kind(group, version, &param_kind.kind) else {
         let reason =
-            format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", wanted.kind);
+            format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", param_kind.kind);
         return Err(ParamError::Misconfigured(reason));
     };
 
     let namespace = namespace_of(&kind, reference, namespace).map_err(ParamError::Misconfigured)?;
-    let found = match reference.name.as_str() {
+    let params = match reference.name.as_str() {
         "" => select_params(chain, &kind, namespace, reference).await?,
         name => {
-            let mut found = chain.context.read(&kind, namespace, name, Consistency::Local).await?;
-            if found.is_none() {
-                found = chain.context.read(&kind, namespace, name, Consistency::Linearizable).await?;
+            let mut params = chain.context.read(&kind, namespace, name, Consistency::Local).await?;
+            if params.is_none() {
+                params = chain.context.read(&kind, namespace, name, Consistency::Linearizable).await?;
             }
-            let found = convert_params(chain, &kind, found.into_iter().collect()).await?;
-            found.iter().map(Stored::decode).collect()
+            let params = convert_params(chain, &kind, params.into_iter().collect()).await?;
+            params.iter().map(Stored::decode).collect()
         }
     };
 
-    if found.is_empty() && reference.is_needed {
+    if params.is_empty() && reference.is_needed {
         let reason = "no params found for policy binding with `Deny` parameterNotFoundAction";
         return Err(ParamError::Misconfigured(reason.into()));
     }
-    Ok(found)
+    Ok(params)
 }
 
 fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) -> Result<&'a str, String> {
@@ -73,16 +73,16 @@ fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) ->
             Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into())
         }
         (true, "") => Ok(namespace),
-        (true, named) => Ok(named),
+        (true, explicit) => Ok(explicit),
         (false, "") => Ok(""),
         (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into()),
     }
 }
 
 /// A conversion failure counts as a binding error rather than a store error, so `failurePolicy: Ignore` applies to it.
-async fn convert_params(chain: &AdmissionChain, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, ParamError> {
+async fn convert_params(chain: &AdmissionChain, kind: &Kind, stored: Vec<Stored>) -> Result<Vec<Stored>, ParamError> {
     let to_error = |status: Status| ParamError::Misconfigured(format!("failed to convert params: {}", status.message));
-    convert::to_kind(&chain.converter, kind, found).await.map_err(to_error)
+    convert::to_kind(&chain.converter, kind, stored).await.map_err(to_error)
 }
 
 async fn select_params(
@@ -91,7 +91,7 @@ async fn select_params(
     namespace: &str,
     reference: &ParamRef,
 ) -> Result<Vec<Value>, ParamError> {
-    let found = chain.context.scan(&keys::scope(kind, namespace)).await?;
-    let objects = convert_params(chain, kind, found.kvs.iter().map(Stored::of).collect()).await?;
+    let response = chain.context.scan(&keys::scope(kind, namespace)).await?;
+    let objects = convert_params(chain, kind, response.kvs.iter().map(Stored::of).collect()).await?;
     Ok(objects.iter().map(Stored::decode).filter(|object| reference.selects(object)).collect())
 }

@@ -10,12 +10,12 @@ pub struct VersionedObject<'w> {
     subject: &'w Subject<'w>,
     /// The object in the request's version.
     object: &'w Value,
-    others: Vec<(Arc<Kind>, Value)>,
+    conversions: Vec<(Arc<Kind>, Value)>,
 }
 
 impl<'w> VersionedObject<'w> {
     pub fn new(subject: &'w Subject<'w>, object: &'w Value) -> VersionedObject<'w> {
-        VersionedObject { subject, object, others: Vec::new() }
+        VersionedObject { subject, object, conversions: Vec::new() }
     }
 
     /// The object converted to another version of its resource.
@@ -23,12 +23,12 @@ impl<'w> VersionedObject<'w> {
     /// # Errors
     /// The conversion failed.
     pub async fn in_version(&mut self, kind: &Arc<Kind>) -> Result<Value, String> {
-        if let Some((_, known)) = self.others.iter().find(|(other, _)| other == kind) {
-            return Ok(known.clone());
+        if let Some((_, cached)) = self.conversions.iter().find(|(other, _)| other == kind) {
+            return Ok(cached.clone());
         }
         let result = convert_version(self.subject, self.object, &self.subject.kind, kind).await?;
         if self.subject.kind != *kind {
-            self.others.push((kind.clone(), result.clone()));
+            self.conversions.push((kind.clone(), result.clone()));
         }
         Ok(result)
     }

@@ -55,17 +55,23 @@ fn rejected(status: Status) -> Failure {
 /// The result of one webhook call.
 #[derive(Debug)]
 pub struct WebhookCall {
-    step: Phase,
+    phase: Phase,
     operation: &'static str,
     took: Duration,
     outcome: Result<ReviewResponse, Failure>,
 }
 
 /// Calls the webhook with the object in the version of `kind`.
-pub async fn invoke(subject: &Subject<'_>, webhook: &Webhook, kind: &Kind, object: &Value, step: Phase) -> WebhookCall {
-    let started = Instant::now();
-    let outcome = outcome(subject, webhook, kind, object, step).await;
-    WebhookCall { step, operation: subject.operation, took: started.elapsed(), outcome }
+pub async fn invoke(
+    subject: &Subject<'_>,
+    webhook: &Webhook,
+    kind: &Kind,
+    object: &Value,
+    phase: Phase,
+) -> WebhookCall {
+    let started_at = Instant::now();
+    let outcome = outcome(subject, webhook, kind, object, phase).await;
+    WebhookCall { phase, operation: subject.operation, took: started_at.elapsed(), outcome }
 }
 
 async fn outcome(
@@ -73,7 +79,7 @@ async fn outcome(
     webhook: &Webhook,
     kind: &Kind,
     object: &Value,
-    step: Phase,
+    phase: Phase,
 ) -> Result<ReviewResponse, Failure> {
     if subject.is_dry_run && !webhook.takes_dry_runs {
         return Err(rejected(review::no_dry_run(&webhook.name)));
@@ -96,13 +102,13 @@ async fn outcome(
     let response = subject.chain.dialer.post(endpoint, &request).await;
     let response =
         response.map_err(|error| call_failed(error.code, format!("failed to call webhook: {}", error.reason)))?;
-    let expected = ReviewCall { webhook: &webhook.name, uid: &uid, version, mutates: step == Phase::Admit };
+    let expected = ReviewCall { webhook: &webhook.name, uid: &uid, version, mutates: phase == Phase::Admit };
     expected.read(&response).map_err(|reason| call_failed(503, reason.into()))
 }
 
 impl WebhookCall {
-    /// Returns the webhook's response, or `None` if it failed open. `place` identifies the call in audit annotations,
-    /// such as `round_0_index_2`.
+    /// Returns the webhook's response, or `None` if it failed open. `call_id` identifies the call in audit
+    /// annotations, such as `round_0_index_2`.
     ///
     /// # Errors
     /// The write is rejected.
@@ -110,17 +116,17 @@ impl WebhookCall {
         self,
         admission: &mut Admission<'_>,
         webhook: &Webhook,
-        place: &str,
+        call_id: &str,
     ) -> Result<Option<ReviewResponse>, Status> {
         let call = &mut *admission.call;
-        let WebhookCall { step, operation, took, outcome } = self;
+        let WebhookCall { phase, operation, took, outcome } = self;
         let (code, is_call_error) = match &outcome {
             Ok(response) => (response.verdict.as_ref().map_or_else(Status::code, |()| 200), false),
             Err(Failure::CallFailed { code, .. }) => (*code, true),
             Err(Failure::Rejected(status)) => (status.code(), false),
         };
 
-        let settled = match outcome {
+        let result = match outcome {
             Ok(response) => {
                 for warning in &response.warnings {
                     call.warn(warning.clone());
@@ -130,18 +136,19 @@ impl WebhookCall {
             }
             Err(Failure::CallFailed { reason, .. }) if webhook.fails_open => {
                 tracing::warn!(webhook = %webhook.name, why = %reason, "webhook call failed; continuing because failurePolicy is Ignore");
-                call.annotations.push((format!("{}/{place}", step.failed_open()), webhook.name.clone()));
+                call.annotations.push((format!("{}/{call_id}", phase.failed_open()), webhook.name.clone()));
                 Ok(None)
             }
             Err(Failure::CallFailed { reason, .. }) => Err(review::call_failed(&webhook.name, &reason)),
             Err(Failure::Rejected(status)) => Err(*status),
         };
 
-        let is_rejected = settled.is_err();
-        let step = step.name();
+        let is_rejected = result.is_err();
+        let phase = phase.name();
         let webhook = webhook.name.as_str();
-        let sample = metrics::AdmissionSample { webhook, step, operation, code, is_call_error, is_rejected, took };
+        let sample =
+            metrics::AdmissionSample { webhook, step: phase, operation, code, is_call_error, is_rejected, took };
         admission.chain.metrics.webhooks.admission(&sample);
-        settled
+        result
     }
 }

@@ -34,11 +34,11 @@ pub async fn mutate(
         }
         let Some(kind) = matching_kind(&subject, webhook, &current).await? else { continue };
 
-        let place = format!("round_{}_index_{index}", rounds.number());
+        let call_id = format!("round_{}_index_{index}", rounds.number());
         let versioned = subject.convert_to(&kind, &current).await?;
         let invocation = invoke(&subject, webhook, &kind, &versioned, Phase::Admit).await;
         let patch = invocation
-            .into_result(admission, webhook, &place)
+            .into_result(admission, webhook, &call_id)
             .map(|response| response.and_then(|response| response.patch));
         let changed = match &patch {
             Ok(Some(patch)) => apply_patch(&subject, webhook, &kind, &versioned, patch),
@@ -48,7 +48,7 @@ pub async fn mutate(
 
         let call = &mut *admission.call;
         let patch = patch.ok().flatten().filter(|_| changed.is_ok() && call.audit_body.wants_objects());
-        call.annotations.extend(audit_annotations(webhook, &place, matches!(changed, Ok(Some(_))), patch.as_deref()));
+        call.annotations.extend(audit_annotations(webhook, &call_id, matches!(changed, Ok(Some(_))), patch.as_deref()));
 
         let changed = changed?;
         rounds.called(webhook, changed.is_some());
@@ -67,15 +67,20 @@ pub async fn mutate(
 }
 
 /// The audit annotations for one webhook call: whether it mutated the object, and its patch.
-fn audit_annotations(webhook: &Webhook, place: &str, is_mutated: bool, patch: Option<&[u8]>) -> Vec<(String, String)> {
+fn audit_annotations(
+    webhook: &Webhook,
+    call_id: &str,
+    is_mutated: bool,
+    patch: Option<&[u8]>,
+) -> Vec<(String, String)> {
     let Webhook { configuration, name, .. } = webhook;
-    let audit_annotations = json!({"configuration": configuration, "webhook": name, "mutated": is_mutated});
-    let mut annotations = vec![(format!("mutation.webhook.admission.k8s.io/{place}"), audit_annotations.to_string())];
+    let annotation = json!({"configuration": configuration, "webhook": name, "mutated": is_mutated});
+    let mut annotations = vec![(format!("mutation.webhook.admission.k8s.io/{call_id}"), annotation.to_string())];
     let patch = patch.and_then(|patch| skiff_json::from_slice::<Value>(patch).ok());
     if let Some(patch) = patch.filter(|patch| *patch != json!([])) {
-        let audit_annotations =
+        let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        annotations.push((format!("patch.webhook.admission.k8s.io/{place}"), audit_annotations.to_string()));
+        annotations.push((format!("patch.webhook.admission.k8s.io/{call_id}"), annotation.to_string()));
     }
     annotations
 }

@@ -32,9 +32,9 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
 
     let mut outcome = Ok(());
     for (index, (invocation, (webhook, _))) in join_all(calls).await.into_iter().zip(&matching).enumerate() {
-        let settled = invocation
+        let result = invocation
             .and_then(|invocation| invocation.into_result(admission, webhook, &format!("round_0_index_{index}")));
-        outcome = outcome.and(settled.map(drop));
+        outcome = outcome.and(result.map(drop));
     }
     outcome
 }
