@@ -105,7 +105,7 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason
         false
     };
 
-    if !node.plain && !bug!("cordon_ignored") {
+    if !node.is_unrestricted && !bug!("cordon_ignored") {
         if facts.cordoned && !class.tolerations.cordon {
             return reject(Reason::Cordoned);
         }

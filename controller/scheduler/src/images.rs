@@ -29,7 +29,7 @@ fn hash(name: &str) -> u64 {
 }
 
 impl Images {
-    fn named<'a>(names: impl Iterator<Item = &'a String>) -> Images {
+    fn from_names<'a>(names: impl Iterator<Item = &'a String>) -> Images {
         let mut hashes: Vec<u64> = names.filter(|name| !name.is_empty()).map(|name| hash(name)).collect();
         hashes.sort_unstable();
         hashes.dedup();
@@ -37,14 +37,14 @@ impl Images {
     }
 
     pub fn of_pod(spec: &PodSpec) -> Images {
-        Images::named(spec.containers.iter().chain(&spec.init_containers).map(|container| &container.image))
+        Images::from_names(spec.containers.iter().chain(&spec.init_containers).map(|container| &container.image))
     }
 
     /// The large images in a node's `status.images`.
     pub fn of_node(node: &Node) -> Images {
         let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
         let large = images.filter(|image| image.size_bytes >= Some(LARGE_BYTES));
-        Images::named(large.flat_map(|image| image.names.iter().flatten()))
+        Images::from_names(large.flat_map(|image| image.names.iter().flatten()))
     }
 
     /// How many of these a node has.

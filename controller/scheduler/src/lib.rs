@@ -111,10 +111,10 @@ pub struct Scheduler {
     queue: queue::Queue,
     orders: order::Orders,
     /// Pods with capacity reserved while their victims terminate.
-    kept: BTreeSet<ids::PodId>,
+    reserved: BTreeSet<ids::PodId>,
     budgets: HashMap<Key, preempt::Budget>,
     /// The node that `skiff-round-robin` chose last.
-    last: Option<Arc<str>>,
+    last_round_robin: Option<Arc<str>>,
 }
 
 impl Scheduler {

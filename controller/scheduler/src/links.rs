@@ -23,13 +23,13 @@ pub struct Links {
     pub version: u64,
     pub near: Vec<CounterId>,
     /// The pod matches its own affinity, so the first of its group may go anywhere.
-    pub near_itself: bool,
+    pub matches_own_affinity: bool,
     pub apart: Vec<CounterId>,
     pub hard: Vec<HardSpread>,
     pub soft: Vec<CounterId>,
     /// Counts the pods of the same owner by zone.
     pub siblings: Option<CounterId>,
-    pub wishes: Vec<(i64, CounterId)>,
+    pub preferred_affinity: Vec<(i64, CounterId)>,
     /// Counters of the terms that it carries, referenced to keep them alive.
     pub carries: Vec<CounterId>,
     /// Counters that count its pods.
@@ -45,14 +45,15 @@ impl Links {
     pub fn referenced(&self) -> impl Iterator<Item = CounterId> {
         let hard = self.hard.iter().map(|spread| spread.counter);
         let lists = [&self.near, &self.apart, &self.soft, &self.carries];
-        let others = self.wishes.iter().map(|(_, counter)| *counter).chain(self.siblings);
+        let others = self.preferred_affinity.iter().map(|(_, counter)| *counter).chain(self.siblings);
         lists.into_iter().flatten().copied().chain(hard).chain(others)
     }
 
     /// The counters read when evaluating a node.
     pub fn read(&self) -> impl Iterator<Item = CounterId> {
         let lists = [&self.near, &self.apart, &self.repelled_by, &self.soft];
-        let pulls = self.wishes.iter().chain(&self.pulled_by).map(|(_, counter)| *counter).chain(self.siblings);
+        let pulls =
+            self.preferred_affinity.iter().chain(&self.pulled_by).map(|(_, counter)| *counter).chain(self.siblings);
         lists.into_iter().flatten().copied().chain(self.hard.iter().map(|spread| spread.counter)).chain(pulls)
     }
 
@@ -106,7 +107,7 @@ impl Links {
 
     /// Whether other pods can improve a node's score.
     pub fn can_pull(&self) -> bool {
-        !(self.wishes.is_empty() && self.pulled_by.is_empty())
+        !(self.preferred_affinity.is_empty() && self.pulled_by.is_empty())
     }
 
     /// Whether other pods can decide if a node fits.

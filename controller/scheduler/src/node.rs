@@ -22,7 +22,7 @@ pub struct Node {
     /// Its index in name order.
     pub rank: u32,
     /// The node has no taints and is not cordoned.
-    pub plain: bool,
+    pub is_unrestricted: bool,
     pub allocatable: Amounts,
     pub pods_max: i64,
     pub images: Sketch,
@@ -35,12 +35,12 @@ pub struct Node {
     pub ports: BTreeMap<HostPort, u32>,
     /// Pod counts of CSI volumes, by driver and claim.
     pub volumes: BTreeMap<(String, skiff_view::Key), u32>,
-    pub here: IdMap<ClassId, PodCount>,
+    pub pods_by_class: IdMap<ClassId, PodCount>,
 }
 
 impl Node {
     pub fn value(&self, key: KeyId) -> Option<DomainId> {
-        self.values.iter().find(|(known, _)| *known == key).map(|(_, domain)| *domain)
+        self.values.iter().find(|(other, _)| *other == key).map(|(_, domain)| *domain)
     }
 }
 
@@ -50,8 +50,8 @@ pub struct Outline {
     /// Unrequested amounts of the fixed-slot resources. Negative if pods bypassed the scheduler.
     pub free: [i64; FIRST.len()],
     /// Requested and allocatable CPU and memory.
-    taken: [f64; 2],
-    has: [f64; 2],
+    requested: [f64; 2],
+    allocatable: [f64; 2],
     pub pods: u32,
     /// 0 if the Node does not exist.
     pub pods_max: i64,
@@ -61,12 +61,12 @@ pub struct Outline {
 
 impl Outline {
     fn of(node: &Node) -> Self {
-        let narrow = |amount: i128| i64::try_from(amount).unwrap_or(if amount < 0 { i64::MIN } else { i64::MAX });
+        let saturate = |amount: i128| i64::try_from(amount).unwrap_or(if amount < 0 { i64::MIN } else { i64::MAX });
         let indexes: [usize; FIRST.len()] = std::array::from_fn(|i| i);
         Outline {
-            free: indexes.map(|i| narrow(i128::from(node.allocatable.first[i]) - node.requested.first[i])),
-            taken: [CPU, MEMORY].map(|i| node.requested.first[i] as f64),
-            has: [CPU, MEMORY].map(|i| node.allocatable.first[i].max(1) as f64),
+            free: indexes.map(|i| saturate(i128::from(node.allocatable.first[i]) - node.requested.first[i])),
+            requested: [CPU, MEMORY].map(|i| node.requested.first[i] as f64),
+            allocatable: [CPU, MEMORY].map(|i| node.allocatable.first[i].max(1) as f64),
             pods: node.pods,
             pods_max: node.pods_max,
             rank: node.rank,
@@ -76,14 +76,15 @@ impl Outline {
 
     /// A quick capacity check of the fixed-slot resources. If it fails, so does [`crate::fit::check`].
     pub fn has_capacity(&self, requests: &Amounts) -> bool {
-        let has_enough = requests.first.iter().zip(self.free).all(|(wanted, free)| *wanted <= free || *wanted <= 0);
+        let has_enough =
+            requests.first.iter().zip(self.free).all(|(requested, free)| *requested <= free || *requested <= 0);
         has_enough && i64::from(self.pods) < self.pods_max
     }
 
     /// The higher of CPU and memory utilization with these requests added, in thousandths.
     pub fn load(&self, requests: &Amounts) -> i64 {
         // Exact up to 2^53, and deterministic beyond that.
-        let share = |i: usize| (self.taken[i] + requests.first[i] as f64) * 1000.0 / self.has[i];
+        let share = |i: usize| (self.requested[i] + requests.first[i] as f64) * 1000.0 / self.allocatable[i];
         share(CPU).max(share(MEMORY)) as i64
     }
 }
@@ -114,7 +115,7 @@ impl Nodes {
         let id = self.slab.insert(Node {
             name: name.clone(),
             rank: 0,
-            plain: false,
+            is_unrestricted: false,
             allocatable: Amounts::default(),
             pods_max: 0,
             images: Sketch::default(),
@@ -124,7 +125,7 @@ impl Nodes {
             facts: None,
             ports: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            here: IdMap::default(),
+            pods_by_class: IdMap::default(),
         });
 
         self.by_name.insert(name, id);
@@ -142,7 +143,7 @@ impl Nodes {
         let was_present = node.facts.is_some();
         let is_present = facts.is_some();
 
-        node.plain = facts.as_ref().is_some_and(|facts| facts.taints.is_empty() && !facts.cordoned);
+        node.is_unrestricted = facts.as_ref().is_some_and(|facts| facts.taints.is_empty() && !facts.cordoned);
         node.allocatable = facts.as_ref().map(|facts| facts.allocatable.clone()).unwrap_or_default();
         node.pods_max = facts.as_ref().map_or(0, |facts| facts.pods_max);
         node.images = facts.as_ref().map(|facts| facts.images.sketch()).unwrap_or_default();
@@ -157,14 +158,14 @@ impl Nodes {
         }
 
         let name = self.slab[id].name.clone();
-        let at = self.present.partition_point(|other| self.slab[*other].name < name);
+        let position = self.present.partition_point(|other| self.slab[*other].name < name);
         if is_present {
-            self.present.insert(at, id);
+            self.present.insert(position, id);
         } else {
-            self.present.remove(at);
+            self.present.remove(position);
         }
 
-        for (rank, id) in self.present.iter().enumerate().skip(at) {
+        for (rank, id) in self.present.iter().enumerate().skip(position) {
             self.slab[*id].rank = rank as u32;
             self.outlines[id.index()].rank = rank as u32;
         }
@@ -182,7 +183,7 @@ impl Nodes {
     /// Removes an entry that has neither a Node nor pods.
     pub fn remove_if_unused(&mut self, id: NodeId) {
         let node = &self.slab[id];
-        if node.facts.is_none() && node.here.is_empty() {
+        if node.facts.is_none() && node.pods_by_class.is_empty() {
             self.by_name.remove(&node.name);
             self.slab.remove(id);
             self.outlines[id.index()] = Outline::default();

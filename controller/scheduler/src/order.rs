@@ -47,7 +47,7 @@ impl Basis {
 pub struct Order {
     basis: Basis,
     /// Read positions in the node changelog and in the changelogs of fine-grained counters.
-    seen: u64,
+    log_position: u64,
     counters: Vec<(CounterId, u64)>,
     keys: Vec<KeyId>,
     groups: Vec<BinaryHeap<Entry>>,
@@ -55,14 +55,14 @@ pub struct Order {
     /// The evaluation version per node. Only an entry with the latest version is valid.
     versions: Vec<u32>,
     entries: usize,
-    used: u64,
+    last_used: u64,
 }
 
 impl Order {
     fn new(state: &State, class: &Class) -> Order {
         let mut order = Order {
             basis: Basis::of(state, class),
-            seen: state.log.end(),
+            log_position: state.log.end(),
             counters: state.topology.fine_counters(&class.links),
             keys: state.topology.coarse_keys(&class.links),
             versions: vec![0; state.nodes.slab.bound()],
@@ -91,7 +91,7 @@ impl Order {
     /// Re-evaluates the nodes that changed.
     fn refresh(&mut self, state: &State, class: &Class) {
         let Some(changed) = self.changed_nodes(state, class) else {
-            *self = Order { used: self.used, ..Order::new(state, class) };
+            *self = Order { last_used: self.last_used, ..Order::new(state, class) };
             return;
         };
 
@@ -99,26 +99,26 @@ impl Order {
             self.reevaluate(state, class, id);
         }
 
-        self.seen = state.log.end();
-        for (id, seen) in self.counters.iter_mut() {
-            *seen = state.topology.counters[*id].log.end();
+        self.log_position = state.log.end();
+        for (id, position) in self.counters.iter_mut() {
+            *position = state.topology.counters[*id].log.end();
         }
     }
 
     /// The nodes to re-evaluate, or None if a rebuild is needed or cheaper.
     fn changed_nodes(&self, state: &State, class: &Class) -> Option<Vec<NodeId>> {
-        let nodes = state.nodes.present.len();
-        if self.basis != Basis::of(state, class) || self.entries > 2 * nodes + 64 {
+        let node_count = state.nodes.present.len();
+        if self.basis != Basis::of(state, class) || self.entries > 2 * node_count + 64 {
             return None;
         }
 
-        let mut changed: Vec<_> = state.log.since(self.seen)?.map(|(id, _)| id).collect();
-        for (counter, seen) in &self.counters {
-            changed.extend(state.topology.touched(*counter, *seen)?);
+        let mut changed: Vec<_> = state.log.since(self.log_position)?.map(|(id, _)| id).collect();
+        for (counter, position) in &self.counters {
+            changed.extend(state.topology.touched(*counter, *position)?);
         }
         changed.sort_unstable();
         changed.dedup();
-        (changed.len() <= nodes.max(64)).then_some(changed)
+        (changed.len() <= node_count.max(64)).then_some(changed)
     }
 
     fn reevaluate(&mut self, state: &State, class: &Class, id: NodeId) {
@@ -148,8 +148,10 @@ impl Order {
             }
 
             let Some(Reverse((score, id, _))) = group.peek() else { continue };
-            let Ok(pull) = state.topology.read(&class.links, &state.nodes.slab[*id], Part::Coarse) else { continue };
-            let candidate = (score.plus(pull), *id);
+            let Ok(topology_score) = state.topology.read(&class.links, &state.nodes.slab[*id], Part::Coarse) else {
+                continue;
+            };
+            let candidate = (score.plus(topology_score), *id);
             if best.is_none_or(|best| candidate < best) {
                 best = Some(candidate);
             }
@@ -177,7 +179,7 @@ impl Orders {
         };
 
         let best = order.best(state, class);
-        order.used = self.clock;
+        order.last_used = self.clock;
         self.by_class.insert(class.id, order);
         best
     }
@@ -188,8 +190,9 @@ impl Orders {
         if self.by_class.len() < ORDERS_MAX {
             return true;
         }
-        let oldest = self.by_class.iter().min_by_key(|(_, order)| order.used).map(|(id, order)| (*id, order.used));
-        let Some((id, _)) = oldest.filter(|(_, used)| self.clock - used > UNUSED_MAX) else { return false };
+        let oldest =
+            self.by_class.iter().min_by_key(|(_, order)| order.last_used).map(|(id, order)| (*id, order.last_used));
+        let Some((id, _)) = oldest.filter(|(_, last_used)| self.clock - last_used > UNUSED_MAX) else { return false };
         self.by_class.remove(&id);
         true
     }

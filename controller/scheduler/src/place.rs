@@ -28,9 +28,9 @@ impl Scheduler {
         }
         self.wake(now);
 
-        let mut decided = self.bind_reserved(now, budget);
+        let mut decisions = self.bind_reserved(now, budget);
         let mut failed_searches = 0;
-        for _ in decided.len()..budget {
+        for _ in decisions.len()..budget {
             let Some((class, pod)) = self.queue.first().filter(|_| failed_searches < FAILED_SEARCHES_MAX) else {
                 break;
             };
@@ -41,26 +41,26 @@ impl Scheduler {
             failed_searches += usize::from(has_devices && !is_placed);
 
             match chosen {
-                Ok(Ok(node)) => decided.push(self.assume(pod, node)),
+                Ok(Ok(node)) => decisions.push(self.assume(pod, node)),
                 Ok(Err(message)) => match self.preempt(class, pod, now, &message) {
-                    Some(preemption) => decided.push(preemption),
+                    Some(preemption) => decisions.push(preemption),
                     None => self.queue.park(class, now, self.state.log.end(), message),
                 },
-                Err(_) => decided.extend(self.fail_pod(pod, now)),
+                Err(_) => decisions.extend(self.fail_pod(pod, now)),
             }
         }
 
-        self.report_unschedulable(budget, &mut decided);
-        decided
+        self.report_unschedulable(budget, &mut decisions);
+        decisions
     }
 
     /// When [`Scheduler::place`] next has work without a new change: zero for now, None for never.
     pub fn next_due(&self) -> Option<Duration> {
-        let kept = self.kept.iter().filter_map(|id| match self.pods[*id].place {
+        let reservation_deadlines = self.reserved.iter().filter_map(|id| match self.pods[*id].state {
             PodState::Reserved { until, .. } => Some(until),
             _ => None,
         });
-        kept.chain(self.queue.next_due(self.state.log.end())).min()
+        reservation_deadlines.chain(self.queue.next_due(self.state.log.end())).min()
     }
 
     /// The node for a pod of a class, or the unschedulable message.
@@ -78,10 +78,10 @@ impl Scheduler {
             return self.choose_with_devices(class.id, random).map_err(Arc::from);
         }
 
-        let home = state.pinned_node(class);
+        let pinned_node = state.pinned_node(class);
         let chosen = match class.facts.strategy {
-            _ if home.is_some() => home.filter(|id| choice::fits(state, class, &state.nodes.slab[*id])),
-            Strategy::RoundRobin => choice::next(state, class, self.last.as_deref()),
+            _ if pinned_node.is_some() => pinned_node.filter(|id| choice::fits(state, class, &state.nodes.slab[*id])),
+            Strategy::RoundRobin => choice::next(state, class, self.last_round_robin.as_deref()),
             Strategy::Random => choice::any(state, class, random),
             Strategy::Best if class.facts.selection.names().is_none() => self.orders.best(state, class, has_more),
             Strategy::Best => choice::scan(state, class),
@@ -103,7 +103,7 @@ impl Scheduler {
 
         let name = self.state.nodes.slab[node].name.clone();
         if self.state.classes[class].facts.strategy == Strategy::RoundRobin {
-            self.last = Some(name.clone());
+            self.last_round_robin = Some(name.clone());
         }
         Decision::Bind { pod: key, uid, node: name.to_string() }
     }
@@ -119,10 +119,10 @@ impl Scheduler {
     }
 
     /// Reports pods of parked classes as unschedulable, unless they already have that message.
-    fn report_unschedulable(&mut self, budget: usize, decided: &mut Vec<Decision>) {
-        while decided.len() < budget {
+    fn report_unschedulable(&mut self, budget: usize, decisions: &mut Vec<Decision>) {
+        while decisions.len() < budget {
             let Some(id) = self.queue.next_unreported() else { break };
-            let Some(pod) = self.pods.get(id).filter(|pod| pod.place == PodState::Waiting) else { continue };
+            let Some(pod) = self.pods.get(id).filter(|pod| pod.state == PodState::Waiting) else { continue };
             let Some(message) =
                 self.queue.message(pod.class).filter(|message| pod.reported.as_ref() != Some(*message)).cloned()
             else {
@@ -130,7 +130,7 @@ impl Scheduler {
             };
 
             let (pod, uid) = self.key_and_uid(id);
-            decided.push(Decision::Unschedulable { pod, uid, message: message.to_string() });
+            decisions.push(Decision::Unschedulable { pod, uid, message: message.to_string() });
             self.pods[id].reported = Some(message);
         }
     }
@@ -151,24 +151,24 @@ impl Scheduler {
 
     /// Unparks the classes that a change may have made schedulable.
     fn wake(&mut self, now: Duration) {
-        let end = self.state.log.end();
-        let mut seen = Vec::new();
+        let log_end = self.state.log.end();
+        let mut unaffected = Vec::new();
         let mut woken = Vec::new();
 
         for (class, parked) in self.queue.parked() {
             if parked.at_latest <= now {
                 woken.push(class);
-            } else if parked.seen != end && parked.not_before <= now {
+            } else if parked.seen != log_end && parked.not_before <= now {
                 if may_be_helped(&self.state, class, parked.seen) {
                     woken.push(class);
                 } else {
-                    seen.push(class);
+                    unaffected.push(class);
                 }
             }
         }
 
-        for class in seen {
-            self.queue.seen(class, end);
+        for class in unaffected {
+            self.queue.seen(class, log_end);
         }
         for class in woken {
             self.queue.unpark(class);

@@ -37,5 +37,5 @@ fn claim_problem(pod: &Pod, entry: &DeviceClaim, view: &View) -> Option<String> 
             "is not protected from deletion yet",
         ),
     ];
-    reasons.iter().find(|(holds, _)| *holds).map(|(_, reason)| format!("resourceclaim {name:?} {reason}"))
+    reasons.iter().find(|(applies, _)| *applies).map(|(_, reason)| format!("resourceclaim {name:?} {reason}"))
 }

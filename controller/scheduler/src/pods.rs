@@ -37,7 +37,7 @@ pub struct Pod {
     pub uid: String,
     pub created_s: i64,
     pub class: ClassId,
-    pub place: PodState,
+    pub state: PodState,
     /// The last unschedulable message reported for it.
     pub reported: Option<Arc<str>>,
     /// Consecutive rejected bindings.
@@ -62,8 +62,8 @@ impl Scheduler {
             self.sync_node(view, key);
         }
 
-        let gone: Vec<_> = self.by_key.keys().filter(|key| view.pods.get(key).is_none()).cloned().collect();
-        for key in &gone {
+        let deleted_pods: Vec<_> = self.by_key.keys().filter(|key| view.pods.get(key).is_none()).cloned().collect();
+        for key in &deleted_pods {
             self.sync_pod(key, None);
         }
         for (key, pod) in view.pods.iter() {
@@ -81,7 +81,7 @@ impl Scheduler {
 
     /// Applies changes. The view may already be ahead of them.
     pub fn update(&mut self, view: &View, changes: &[Change]) {
-        let mut drivers_changed = false;
+        let mut have_drivers_changed = false;
         for change in changes {
             match (change.resource.group.as_str(), change.resource.plural.as_str()) {
                 ("", "pods") => {
@@ -98,7 +98,7 @@ impl Scheduler {
                     if plural == "csinodes" {
                         self.sync_node(view, &change.key);
                     }
-                    drivers_changed = true;
+                    have_drivers_changed = true;
                 }
                 ("resource.k8s.io", "resourceclaims") => {
                     let is_freed = self.devices.sync_claim(view, &change.key);
@@ -119,7 +119,7 @@ impl Scheduler {
             }
         }
 
-        if drivers_changed {
+        if have_drivers_changed {
             for claim in view.unbound_claims() {
                 self.sync_claim(view, claim);
             }
@@ -127,8 +127,8 @@ impl Scheduler {
     }
 
     /// Retries pending pods that use a matching ResourceClaim.
-    fn retry_claim_users(&mut self, concerned: impl Fn(&Key) -> bool) {
-        self.queue.retry_soon(|class| self.state.classes[class].facts.devices.iter().any(&concerned));
+    fn retry_claim_users(&mut self, is_affected: impl Fn(&Key) -> bool) {
+        self.queue.retry_soon(|class| self.state.classes[class].facts.devices.iter().any(&is_affected));
     }
 
     /// Re-reads the pods that use a changed PVC.
@@ -155,15 +155,15 @@ impl Scheduler {
     pub fn forget(&mut self, key: &Key, uid: &str, now: Duration) {
         let Some(id) = self.by_key.get(key).copied() else { return };
         let pod = &mut self.pods[id];
-        if pod.uid != uid || !matches!(pod.place, PodState::Assumed(_) | PodState::Reserved { .. }) {
+        if pod.uid != uid || !matches!(pod.state, PodState::Assumed(_) | PodState::Reserved { .. }) {
             return;
         }
 
         pod.rejections += 1;
-        let at = now + back_off(pod.rejections);
-        let left = self.leave(id);
-        self.enter(id, PodState::Backoff(at));
-        self.tidy(left);
+        let retry_at = now + back_off(pod.rejections);
+        let vacated_node = self.leave(id);
+        self.enter(id, PodState::Backoff(retry_at));
+        self.remove_node_if_unused(vacated_node);
     }
 
     fn sync_node(&mut self, view: &View, key: &Key) {
@@ -189,7 +189,7 @@ impl Scheduler {
         let Some(facts) = facts else { return };
 
         let class = self.state.join(facts.class);
-        let place = match facts.placement {
+        let pod_state = match facts.placement {
             Placement::Waiting => None,
             Placement::On { node, ending } => {
                 Some(PodState::Bound { node: self.state.nodes.find_or_insert(&node), ending })
@@ -197,47 +197,54 @@ impl Scheduler {
         };
 
         match same_pod {
-            Some(id) => self.move_to(id, class, place),
-            None => self.insert(key, facts.uid, facts.created_s, class, place.unwrap_or(PodState::Waiting)),
+            Some(id) => self.move_to(id, class, pod_state),
+            None => self.insert(key, facts.uid, facts.created_s, class, pod_state.unwrap_or(PodState::Waiting)),
         }
     }
 
-    fn insert(&mut self, key: &Key, uid: String, created_s: i64, class: ClassId, place: PodState) {
+    fn insert(&mut self, key: &Key, uid: String, created_s: i64, class: ClassId, pod_state: PodState) {
         let key = Arc::new(key.clone());
-        let id =
-            self.pods.insert(Pod { key: key.clone(), uid, created_s, class, place, reported: None, rejections: 0 });
+        let id = self.pods.insert(Pod {
+            key: key.clone(),
+            uid,
+            created_s,
+            class,
+            state: pod_state,
+            reported: None,
+            rejections: 0,
+        });
         self.by_key.insert(key, id);
-        self.enter(id, place);
+        self.enter(id, pod_state);
     }
 
-    /// `place` is None if the view shows the pod pending. It then retains its state, unless it was bound.
-    fn move_to(&mut self, id: PodId, class: ClassId, place: Option<PodState>) {
+    /// `pod_state` is None if the view shows the pod pending. It then retains its state, unless it was bound.
+    fn move_to(&mut self, id: PodId, class: ClassId, pod_state: Option<PodState>) {
         let pod = &self.pods[id];
         let old_class = pod.class;
-        let old = pod.place;
-        let place = place.unwrap_or(match old {
+        let old = pod.state;
+        let pod_state = pod_state.unwrap_or(match old {
             PodState::Bound { .. } => PodState::Waiting,
             other => other,
         });
 
         let is_fulfilled =
-            matches!((old, place), (PodState::Assumed(a), PodState::Bound { node, ending: false }) if a == node);
-        if class == old_class && (place == old || is_fulfilled && !bug!("assumed_pods_take_no_room")) {
-            self.pods[id].place = place;
+            matches!((old, pod_state), (PodState::Assumed(a), PodState::Bound { node, ending: false }) if a == node);
+        if class == old_class && (pod_state == old || is_fulfilled && !bug!("assumed_pods_take_no_room")) {
+            self.pods[id].state = pod_state;
         } else {
-            let left = self.leave(id);
+            let vacated_node = self.leave(id);
             self.pods[id].class = class;
-            self.enter(id, place);
+            self.enter(id, pod_state);
             // Clean up last, because the new node may be the same one.
-            self.tidy(left);
+            self.remove_node_if_unused(vacated_node);
         }
 
         self.leave_class(old_class);
     }
 
     fn remove(&mut self, id: PodId) {
-        let left = self.leave(id);
-        self.tidy(left);
+        let vacated_node = self.leave(id);
+        self.remove_node_if_unused(vacated_node);
         if let Some(pod) = self.pods.remove(id) {
             self.by_key.remove(&pod.key);
             self.leave_class(pod.class);
@@ -256,27 +263,27 @@ impl Scheduler {
     }
 
     /// Puts a detached pod into a state.
-    pub(crate) fn enter(&mut self, id: PodId, place: PodState) {
+    pub(crate) fn enter(&mut self, id: PodId, pod_state: PodState) {
         let class = self.pods[id].class;
-        self.pods[id].place = place;
-        match place {
+        self.pods[id].state = pod_state;
+        match pod_state {
             PodState::Waiting => {
                 let arrival = self.arrival(id);
                 self.queue.add(class, self.state.classes[class].facts.priority, arrival);
             }
-            PodState::Backoff(at) => self.queue.add_later(at, id),
+            PodState::Backoff(retry_at) => self.queue.add_later(retry_at, id),
             PodState::Assumed(_) if bug!("assumed_pods_take_no_room") => {}
             PodState::Assumed(node) => self.state.add_pod(class, node, false),
             PodState::Reserved { node, .. } => {
-                self.kept.insert(id);
+                self.reserved.insert(id);
                 self.state.add_pod(class, node, false);
             }
             PodState::Bound { node, ending } => self.state.add_pod(class, node, ending),
         }
     }
 
-    fn tidy(&mut self, left: Option<NodeId>) {
-        if let Some(node) = left {
+    fn remove_node_if_unused(&mut self, vacated_node: Option<NodeId>) {
+        if let Some(node) = vacated_node {
             self.state.nodes.remove_if_unused(node);
         }
     }
@@ -285,20 +292,20 @@ impl Scheduler {
     pub(crate) fn leave(&mut self, id: PodId) -> Option<NodeId> {
         let pod = &self.pods[id];
         let class = pod.class;
-        let (node, ending) = match pod.place {
+        let (node, ending) = match pod.state {
             PodState::Waiting => {
                 let arrival = self.arrival(id);
                 self.queue.remove(class, &arrival);
                 return None;
             }
-            PodState::Backoff(at) => {
-                self.queue.remove_later(at, id);
+            PodState::Backoff(retry_at) => {
+                self.queue.remove_later(retry_at, id);
                 return None;
             }
             PodState::Assumed(_) if bug!("assumed_pods_take_no_room") => return None,
             PodState::Assumed(node) => (node, false),
             PodState::Reserved { node, .. } => {
-                self.kept.remove(&id);
+                self.reserved.remove(&id);
                 (node, false)
             }
             PodState::Bound { node, ending } => (node, ending),

@@ -71,10 +71,10 @@ impl Scheduler {
     pub(crate) fn preempt(&mut self, class: ClassId, pod: PodId, now: Duration, message: &str) -> Option<Decision> {
         let facts = self.state.classes[class].facts.clone();
         let is_lower = |priority: i32| priority < facts.priority;
-        let lower = self.state.classes.iter().filter(|(_, other)| is_lower(other.facts.priority));
-        let occupied: IdSet<NodeId> = lower.flat_map(|(_, other)| other.on.iter().copied()).collect();
-        let is_taken = self.state.has_claim_conflict(&self.state.classes[class]);
-        if !facts.preempts || facts.storage.unmet.is_some() || is_taken || occupied.is_empty() {
+        let lower_classes = self.state.classes.iter().filter(|(_, other)| is_lower(other.facts.priority));
+        let occupied: IdSet<NodeId> = lower_classes.flat_map(|(_, other)| other.on.iter().copied()).collect();
+        let has_claim_conflict = self.state.has_claim_conflict(&self.state.classes[class]);
+        if !facts.preempts || facts.storage.unmet.is_some() || has_claim_conflict || occupied.is_empty() {
             return None;
         }
 
@@ -90,7 +90,7 @@ impl Scheduler {
         let mut pods_by_node: BTreeMap<NodeId, Vec<PodId>> =
             self.candidates(class, &occupied).into_iter().map(|node| (node, Vec::new())).collect();
         for (id, other) in self.pods.iter() {
-            if let PodState::Bound { node, ending } = other.place
+            if let PodState::Bound { node, ending } = other.state
                 && (ending || is_lower(self.state.classes[other.class].facts.priority))
                 && let Some(pods) = pods_by_node.get_mut(&node)
             {
@@ -107,14 +107,14 @@ impl Scheduler {
         self.leave(pod);
         self.enter(pod, PodState::Reserved { node, until: now + RESERVATION_TIMEOUT });
 
-        let name = |id: &PodId| (Key::clone(&self.pods[*id].key), self.pods[*id].uid.clone());
-        let (key, uid) = name(&pod);
+        let key_and_uid = |id: &PodId| (Key::clone(&self.pods[*id].key), self.pods[*id].uid.clone());
+        let (key, uid) = key_and_uid(&pod);
         let node = self.state.nodes.slab[node].name.to_string();
         Some(Decision::Preempt {
             pod: key,
             uid,
             node,
-            victims: victims.iter().map(name).collect(),
+            victims: victims.iter().map(key_and_uid).collect(),
             message: message.to_owned(),
         })
     }
@@ -123,9 +123,9 @@ impl Scheduler {
     fn candidates(&self, class: ClassId, occupied: &IdSet<NodeId>) -> Vec<NodeId> {
         let state = &self.state;
         let class = &state.classes[class];
-        let home = state.pinned_node(class);
+        let pinned_node = state.pinned_node(class);
         let may_help = |id: NodeId, node: &crate::node::Node| {
-            let mut helps = occupied.contains(&id) && home.is_none_or(|home| home == id);
+            let mut helps = occupied.contains(&id) && pinned_node.is_none_or(|pinned_node| pinned_node == id);
             if fit::check(node, &class.facts, |reason| helps &= reason.is_resolvable_by_preemption()) {
                 let rejection = state.topology.read(&class.links, node, Part::All).err();
                 helps &= rejection.as_ref().is_none_or(Reason::is_resolvable_by_preemption);
@@ -146,14 +146,14 @@ impl Scheduler {
 
     /// Adds or removes a pod in its node's counts, without logging a change or moving it.
     fn count(&mut self, pod: PodId, is_added: bool) {
-        let Pod { class, place: PodState::Bound { node, ending }, .. } = self.pods[pod] else { return };
+        let Pod { class, state: PodState::Bound { node, ending }, .. } = self.pods[pod] else { return };
         self.state.count(class, node, PodCount { pods: 1, ending: ending.into() }, is_added);
     }
 
     /// The victims among these pods, or None if evicting them would not help. Terminating pods count as gone.
     fn victims(&mut self, class: ClassId, node: NodeId, pods: Vec<PodId>) -> Option<Vec<PodId>> {
-        let is_ending = |id: &PodId| matches!(self.pods[*id].place, PodState::Bound { ending: true, .. });
-        let (ending, mut live): (Vec<_>, Vec<_>) = pods.into_iter().partition(is_ending);
+        let is_terminating = |id: &PodId| matches!(self.pods[*id].state, PodState::Bound { ending: true, .. });
+        let (terminating, mut live): (Vec<_>, Vec<_>) = pods.into_iter().partition(is_terminating);
 
         // Pods are reprieved in order: those protected by a PDB first, then by priority.
         live.sort_by_key(|id| {
@@ -163,26 +163,26 @@ impl Scheduler {
         let pdb_violations = self.pdb_violations(&live);
         live.sort_by_key(|id| !pdb_violations.contains(id));
 
-        for pod in ending.iter().chain(&live) {
+        for pod in terminating.iter().chain(&live) {
             self.count(*pod, false);
         }
         let fits =
             |this: &Scheduler| choice::fits(&this.state, &this.state.classes[class], &this.state.nodes.slab[node]);
-        let helps = fits(self);
+        let does_help = fits(self);
 
         let mut victims = Vec::new();
         for pod in live {
             self.count(pod, true);
-            if helps && !fits(self) {
+            if does_help && !fits(self) {
                 self.count(pod, false);
                 victims.push(pod);
             }
         }
 
-        for pod in ending.iter().chain(&victims) {
+        for pod in terminating.iter().chain(&victims) {
             self.count(*pod, true);
         }
-        helps.then_some(victims)
+        does_help.then_some(victims)
     }
 
     /// The pods whose eviction, in this order, would violate a PDB.
@@ -223,11 +223,11 @@ impl Scheduler {
     /// Binds reserved pods whose capacity is now free, at most `budget`. Expired reservations return to the queue.
     pub(crate) fn bind_reserved(&mut self, now: Duration, budget: usize) -> Vec<Decision> {
         let mut bound = Vec::new();
-        for id in self.kept.iter().copied().collect::<Vec<_>>() {
+        for id in self.reserved.iter().copied().collect::<Vec<_>>() {
             if bound.len() == budget {
                 break;
             }
-            let Pod { class, place: PodState::Reserved { node, until }, .. } = self.pods[id] else { continue };
+            let Pod { class, state: PodState::Reserved { node, until }, .. } = self.pods[id] else { continue };
 
             let one_pod = PodCount { pods: 1, ending: 0 };
             self.state.count(class, node, one_pod, false);
@@ -235,10 +235,10 @@ impl Scheduler {
             self.state.count(class, node, one_pod, true);
 
             let facts = &self.state.classes[class].facts;
-            if fits
+            let can_bind = fits
                 && facts.storage.unmet.is_none()
-                && Search::filter(&self.devices, &facts.devices)(&self.state.nodes.slab[node])
-            {
+                && Search::filter(&self.devices, &facts.devices)(&self.state.nodes.slab[node]);
+            if can_bind {
                 bound.push(self.assume(id, node));
             } else if fits || now >= until {
                 self.leave(id);

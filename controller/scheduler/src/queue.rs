@@ -63,16 +63,16 @@ pub struct Queue {
     unreported: BTreeSet<PodId>,
     last_reported: Option<PodId>,
     /// Pods in individual backoff.
-    later: BTreeSet<(Duration, PodId)>,
+    in_backoff: BTreeSet<(Duration, PodId)>,
 }
 
 impl Queue {
-    fn change(&mut self, class: ClassId, change: impl FnOnce(&mut ClassQueue)) {
+    fn update_subqueue(&mut self, class: ClassId, update: impl FnOnce(&mut ClassQueue)) {
         let subqueue = self.subqueues.entry(class).or_default();
         let head = |subqueue: &ClassQueue| Some((Reverse(subqueue.priority), subqueue.pods.first()?.clone(), class));
-        let before = head(subqueue).filter(|_| subqueue.parked.is_none());
-        change(subqueue);
-        let after = head(subqueue).filter(|_| subqueue.parked.is_none());
+        let old_head = head(subqueue).filter(|_| subqueue.parked.is_none());
+        update(subqueue);
+        let new_head = head(subqueue).filter(|_| subqueue.parked.is_none());
 
         if subqueue.parked.is_some() && !subqueue.pods.is_empty() {
             self.parked.insert(class);
@@ -83,11 +83,11 @@ impl Queue {
             self.subqueues.remove(&class);
         }
 
-        if before != after {
-            if let Some(head) = before {
+        if old_head != new_head {
+            if let Some(head) = old_head {
                 self.ready.remove(&head);
             }
-            if let Some(head) = after {
+            if let Some(head) = new_head {
                 self.ready.insert(head);
             }
         }
@@ -95,7 +95,7 @@ impl Queue {
 
     pub fn add(&mut self, class: ClassId, priority: i32, arrival: Arrival) {
         let pod = arrival.pod;
-        self.change(class, |subqueue| {
+        self.update_subqueue(class, |subqueue| {
             subqueue.priority = priority;
             subqueue.pods.insert(arrival);
         });
@@ -105,7 +105,7 @@ impl Queue {
     }
 
     pub fn remove(&mut self, class: ClassId, arrival: &Arrival) {
-        self.change(class, |subqueue| {
+        self.update_subqueue(class, |subqueue| {
             subqueue.pods.remove(arrival);
         });
     }
@@ -130,7 +130,7 @@ impl Queue {
     /// Parks an unschedulable class, and queues its pods for reporting.
     pub fn park(&mut self, class: ClassId, now: Duration, seen: u64, message: Arc<str>) {
         let mut unreported = Vec::new();
-        self.change(class, |subqueue| {
+        self.update_subqueue(class, |subqueue| {
             unreported.extend(subqueue.pods.iter().map(|entry| entry.pod));
             let not_before = now + back_off(subqueue.failed_attempts);
             subqueue.failed_attempts += 1;
@@ -141,8 +141,8 @@ impl Queue {
 
     /// Retries the matching parked classes as soon as their backoff allows, after a change to something other than a
     /// node.
-    pub fn retry_soon(&mut self, concerned: impl Fn(ClassId) -> bool) {
-        for class in self.parked.iter().filter(|class| concerned(**class)) {
+    pub fn retry_soon(&mut self, is_affected: impl Fn(ClassId) -> bool) {
+        for class in self.parked.iter().filter(|class| is_affected(**class)) {
             if let Some(parked) = self.subqueues.get_mut(class).and_then(|subqueue| subqueue.parked.as_mut()) {
                 parked.at_latest = parked.not_before;
             }
@@ -150,7 +150,7 @@ impl Queue {
     }
 
     pub fn unpark(&mut self, class: ClassId) {
-        self.change(class, |subqueue| subqueue.parked = None);
+        self.update_subqueue(class, |subqueue| subqueue.parked = None);
     }
 
     pub fn parked(&self) -> impl Iterator<Item = (ClassId, &Parked)> {
@@ -179,17 +179,17 @@ impl Queue {
         Some(&self.subqueues.get(&class)?.parked.as_ref()?.message)
     }
 
-    pub fn add_later(&mut self, at: Duration, pod: PodId) {
-        self.later.insert((at, pod));
+    pub fn add_later(&mut self, retry_at: Duration, pod: PodId) {
+        self.in_backoff.insert((retry_at, pod));
     }
 
-    pub fn remove_later(&mut self, at: Duration, pod: PodId) {
-        self.later.remove(&(at, pod));
+    pub fn remove_later(&mut self, retry_at: Duration, pod: PodId) {
+        self.in_backoff.remove(&(retry_at, pod));
     }
 
     /// The next pod whose backoff has expired.
     pub fn due(&self, now: Duration) -> Option<PodId> {
-        self.later.first().filter(|(at, _)| *at <= now).map(|(_, pod)| *pod)
+        self.in_backoff.first().filter(|(retry_at, _)| *retry_at <= now).map(|(_, pod)| *pod)
     }
 
     /// When there is next work without a new change. Zero means now.
@@ -199,15 +199,13 @@ impl Queue {
         }
         let parked =
             self.parked().map(|(_, parked)| if parked.seen == log_end { parked.at_latest } else { parked.not_before });
-        parked.chain(self.later.first().map(|(at, _)| *at)).min()
+        parked.chain(self.in_backoff.first().map(|(retry_at, _)| *retry_at)).min()
     }
 
     /// The number of pending pods and of parked classes.
     pub fn depth(&self) -> (usize, usize) {
-        (
-            self.subqueues.values().map(|subqueue| subqueue.pods.len()).sum::<usize>() + self.later.len(),
-            self.parked.len(),
-        )
+        let queued: usize = self.subqueues.values().map(|subqueue| subqueue.pods.len()).sum();
+        (queued + self.in_backoff.len(), self.parked.len())
     }
 
     #[cfg(test)]

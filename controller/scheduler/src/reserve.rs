@@ -21,15 +21,15 @@ impl Scheduler {
         let unschedulable = |reason: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(reason));
         let mut search = Search::new(&self.devices, &class.facts.devices).map_err(unschedulable)?;
 
-        let home = state.pinned_node(class);
-        let nodes = state.nodes.iter().filter(|(id, _)| home.is_none_or(|home| home == *id));
+        let pinned_node = state.pinned_node(class);
+        let nodes = state.nodes.iter().filter(|(id, _)| pinned_node.is_none_or(|pinned_node| pinned_node == *id));
         let mut nodes: Vec<_> = nodes
             .filter_map(|(id, node)| Some((choice::evaluate(state, class, id, node, Part::All)?, id, node)))
             .collect();
 
         match class.facts.strategy {
             Strategy::Best => nodes.sort_by_key(|(score, ..)| *score),
-            Strategy::RoundRobin => nodes.sort_by_key(|(.., node)| Some(&node.name) <= self.last.as_ref()),
+            Strategy::RoundRobin => nodes.sort_by_key(|(.., node)| Some(&node.name) <= self.last_round_robin.as_ref()),
             Strategy::Random => nodes.sort_by_cached_key(|_| random()),
         }
 
@@ -50,8 +50,9 @@ impl Scheduler {
         if claims.is_empty() {
             return;
         }
-        let found = Search::new(&self.devices, claims).and_then(|mut search| search.on(&self.state.nodes.slab[node]));
-        for (claim, allocation) in found.into_iter().flatten().flatten() {
+        let allocations =
+            Search::new(&self.devices, claims).and_then(|mut search| search.on(&self.state.nodes.slab[node]));
+        for (claim, allocation) in allocations.into_iter().flatten().flatten() {
             self.devices.assumed(&claim, &pod.key, allocation);
         }
     }
@@ -70,9 +71,10 @@ impl Scheduler {
         let is_binding = matches!(decision, Decision::Bind { .. });
         let write = |key: &Key| {
             let claim = self.devices.claims.get(key)?;
-            let is_left = claim.assumed.as_ref().is_some_and(|(to, _)| to == pod || find(to).is_none());
+            let is_releasable =
+                claim.assumed.as_ref().is_some_and(|(holder, _)| holder == pod || find(holder).is_none());
             let allocation = is_binding.then(|| claim.allocation().clone());
-            (is_binding || is_left || is_reserved(&claim.object.json, uid))
+            (is_binding || is_releasable || is_reserved(&claim.object.json, uid))
                 .then(|| ClaimWrite { claim: claim.object.identity.clone(), allocation })
         };
         find(pod).into_iter().flat_map(|pod| &self.state.classes[pod.class].facts.devices).filter_map(write).collect()

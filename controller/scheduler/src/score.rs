@@ -33,7 +33,7 @@ pub struct Score {
 pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) -> Score {
     let mut affinity = 0;
     let mut soft_taints = 0;
-    if let Some(facts) = node.facts.as_ref().filter(|_| !node.plain || !class.preferred.is_empty()) {
+    if let Some(facts) = node.facts.as_ref().filter(|_| !node.is_unrestricted || !class.preferred.is_empty()) {
         let matching = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
         affinity = matching.map(|(weight, _)| weight).sum();
         let soft = facts
@@ -75,11 +75,11 @@ impl Score {
         }
     }
 
-    pub fn plus(self, pull: TopologyScore) -> Score {
+    pub fn plus(self, topology: TopologyScore) -> Score {
         Score {
-            affinity: Reverse(self.affinity.0 + pull.affinity),
-            crowding: self.crowding + pull.crowding,
-            neighbours: self.neighbours + pull.neighbours,
+            affinity: Reverse(self.affinity.0 + topology.affinity),
+            crowding: self.crowding + topology.crowding,
+            neighbours: self.neighbours + topology.neighbours,
             ..self
         }
     }

@@ -26,7 +26,7 @@ pub struct State {
     /// For each PVC that is not provisioned yet, its pod counts by node.
     pending_claims: HashMap<Key, IdMap<NodeId, u32>>,
     /// For each `ReadWriteOncePod` PVC in use, the number of its pods.
-    taken: HashMap<Key, u32>,
+    exclusive_claims: HashMap<Key, u32>,
     /// The log of node changes.
     pub log: Changelog<(NodeId, Event)>,
 }
@@ -89,9 +89,9 @@ impl State {
         if let Some(owner) = class.owner {
             self.owners[owner].classes -= 1;
             if self.owners[owner].classes == 0
-                && let Some(gone) = self.owners.remove(owner)
+                && let Some(removed) = self.owners.remove(owner)
             {
-                self.by_uid.remove(&gone.uid);
+                self.by_uid.remove(&removed.uid);
             }
         }
         true
@@ -100,64 +100,64 @@ impl State {
     /// Adds a pod of a class to a node.
     pub fn add_pod(&mut self, class: ClassId, node: NodeId, is_ending: bool) {
         self.count(class, node, PodCount { pods: 1, ending: u32::from(is_ending) }, true);
-        self.note(node, Event::Taken);
+        self.log_change(node, Event::Taken);
     }
 
     /// Removes a pod of a class from a node. The caller cleans up the node entry.
     pub fn remove_pod(&mut self, class: ClassId, node: NodeId, is_ending: bool) {
         self.count(class, node, PodCount { pods: 1, ending: u32::from(is_ending) }, false);
-        self.note(node, Event::Freed);
+        self.log_change(node, Event::Freed);
     }
 
     /// Adds or removes pods in a node's counts without logging a change.
     pub fn count(&mut self, class_id: ClassId, node_id: NodeId, pods: PodCount, is_added: bool) {
         let class = &mut self.classes[class_id];
         let node = &mut self.nodes.slab[node_id];
-        let plus = |count: &mut u32, delta: u32| *count = if is_added { *count + delta } else { *count - delta };
+        let adjust = |count: &mut u32, delta: u32| *count = if is_added { *count + delta } else { *count - delta };
         node.requested.add(&class.facts.requests, if is_added { 1 } else { -1 });
-        plus(&mut node.pods, pods.pods);
+        adjust(&mut node.pods, pods.pods);
 
         for port in &class.facts.ports {
-            let taken = node.ports.entry(port.clone()).or_default();
-            plus(taken, 1);
-            if *taken == 0 {
+            let users = node.ports.entry(port.clone()).or_default();
+            adjust(users, 1);
+            if *users == 0 {
                 node.ports.remove(port);
             }
         }
         for volume in &class.facts.storage.csi_volumes {
-            plus(node.volumes.entry(volume.clone()).or_default(), 1);
+            adjust(node.volumes.entry(volume.clone()).or_default(), 1);
             node.volumes.retain(|_, pods| *pods > 0);
         }
 
-        let here = node.here.entry(class_id).or_default();
-        plus(&mut here.pods, pods.pods);
-        plus(&mut here.ending, pods.ending);
-        if here.pods == 0 {
-            node.here.remove(&class_id);
+        let class_count = node.pods_by_class.entry(class_id).or_default();
+        adjust(&mut class_count.pods, pods.pods);
+        adjust(&mut class_count.ending, pods.ending);
+        if class_count.pods == 0 {
+            node.pods_by_class.remove(&class_id);
             class.on.remove(&node_id);
         } else if is_added {
             class.on.insert(node_id);
         }
 
         for claim in &class.facts.storage.open {
-            let pinned_node = self.pending_claims.entry(claim.clone()).or_default();
-            plus(pinned_node.entry(node_id).or_default(), pods.pods);
-            pinned_node.retain(|_, pods| *pods > 0);
-            if pinned_node.is_empty() {
+            let pods_by_node = self.pending_claims.entry(claim.clone()).or_default();
+            adjust(pods_by_node.entry(node_id).or_default(), pods.pods);
+            pods_by_node.retain(|_, pods| *pods > 0);
+            if pods_by_node.is_empty() {
                 self.pending_claims.remove(claim);
             }
         }
         for claim in &class.facts.storage.exclusive {
-            let users = self.taken.entry(claim.clone()).or_default();
-            plus(users, pods.pods);
+            let users = self.exclusive_claims.entry(claim.clone()).or_default();
+            adjust(users, pods.pods);
             if *users == 0 {
-                self.taken.remove(claim);
+                self.exclusive_claims.remove(claim);
             }
         }
 
         if let Some(owner) = class.owner {
             let siblings = self.owners[owner].pods.entry(node_id).or_default();
-            plus(siblings, pods.pods);
+            adjust(siblings, pods.pods);
             if *siblings == 0 {
                 self.owners[owner].pods.remove(&node_id);
             }
@@ -170,9 +170,9 @@ impl State {
         }
     }
 
-    fn note(&mut self, node: NodeId, event: Event) {
-        let keep = keep(&self.nodes);
-        self.log.push((node, event), keep);
+    fn log_change(&mut self, node: NodeId, event: Event) {
+        let length = changelog_length(&self.nodes);
+        self.log.push((node, event), length);
     }
 
     /// Adds, updates or (with None) removes a node.
@@ -189,15 +189,15 @@ impl State {
         }
 
         // Topology counts depend on labels and taints, not on resources.
-        let counts_alike = old.as_ref().zip(facts.as_ref()).is_some_and(|(old, new)| {
+        let has_same_topology = old.as_ref().zip(facts.as_ref()).is_some_and(|(old, new)| {
             old.labels == new.labels && old.taints == new.taints && old.cordoned == new.cordoned
         });
-        if old.is_some() && !counts_alike {
+        if old.is_some() && !has_same_topology {
             self.topology.remove_node(&mut self.nodes, &self.classes, id);
         }
-        let should_count = facts.is_some() && !counts_alike;
+        let should_count = facts.is_some() && !has_same_topology;
         // Its pods move to other domains, which affects other nodes.
-        if !counts_alike && !self.nodes.slab[id].here.is_empty() {
+        if !has_same_topology && !self.nodes.slab[id].pods_by_class.is_empty() {
             self.log.push_everything();
         }
 
@@ -206,7 +206,7 @@ impl State {
             self.topology.add_node(&mut self.nodes, &self.classes, id);
         }
 
-        self.note(id, Event::Freed);
+        self.log_change(id, Event::Freed);
         self.nodes.remove_if_unused(id);
     }
 
@@ -240,12 +240,12 @@ impl State {
     pub fn pinned_node(&self, class: &Class) -> Option<NodeId> {
         let open = class.facts.storage.open.iter().filter(|_| !skiff_types::bug!("open_claims_not_shared"));
         let mut pending_claims = open.filter_map(|claim| self.pending_claims.get(claim));
-        pending_claims.find_map(|pinned_node| pinned_node.keys().min().copied())
+        pending_claims.find_map(|pods_by_node| pods_by_node.keys().min().copied())
     }
 
     /// Whether another pod uses one of the class's `ReadWriteOncePod` PVCs.
     pub fn has_claim_conflict(&self, class: &Class) -> bool {
-        class.facts.storage.exclusive.iter().any(|claim| self.taken.contains_key(claim))
+        class.facts.storage.exclusive.iter().any(|claim| self.exclusive_claims.contains_key(claim))
     }
 
     /// The number of pods on a node with the same owner as the class.
@@ -255,6 +255,6 @@ impl State {
 }
 
 /// The changelog length. Reading more changes than there are nodes costs more than a full scan.
-fn keep(nodes: &Nodes) -> usize {
+fn changelog_length(nodes: &Nodes) -> usize {
     nodes.present.len().max(64)
 }

@@ -67,18 +67,18 @@ fn capacity_topologies(view: &View, key: &Key, class: &StorageClass) -> Option<V
     let requested = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
 
     let capacities = view.storage_capacities.values().map(|capacity| &capacity.json);
-    let mut of_class = capacities
+    let mut class_capacities = capacities
         .filter(|capacity| capacity["storageClassName"].as_str() == class.metadata.name.as_deref())
         .peekable();
-    of_class.peek()?;
+    class_capacities.peek()?;
 
-    let places = of_class.filter_map(|capacity| {
+    let topologies = class_capacities.filter_map(|capacity| {
         let size_max = capacity.get("maximumVolumeSize").or(capacity.get("capacity"))?;
         Quantity::from_value(size_max).filter(|size_max| size_max.value() >= requested)?;
         let topology = skiff_json::from_value(capacity["nodeTopology"].clone()).ok()?;
         Some(Selector::of(&topology, &Labels::new(), None, None))
     });
-    Some(places.collect())
+    Some(topologies.collect())
 }
 
 /// A pod's storage constraints. Empty for pods without PVCs.
@@ -143,7 +143,7 @@ impl Storage {
             match view.claim_state(&key) {
                 ClaimState::WaitsForPod(class) => {
                     if class.provisioner == NO_PROVISIONER && pod.node.is_none() {
-                        storage.found(view, &key);
+                        storage.require_existing_volume(view, &key);
                     }
                     if class.provisioner == DRIVER && pod.node.is_none() {
                         storage.reach.extend(selected_node_terms(view, &key));
@@ -171,12 +171,12 @@ impl Storage {
     }
 
     /// Requires one of the existing volumes.
-    fn found(&mut self, view: &View, key: &Key) {
+    fn require_existing_volume(&mut self, view: &View, key: &Key) {
         let claim = view.persistent_volume_claims.get(key);
-        let found = claim.map(|claim| view.volumes_for(key, claim)).unwrap_or_default();
-        let terms: Option<Vec<_>> = found.iter().map(|volume| node_terms(volume)).collect();
+        let volumes = claim.map(|claim| view.volumes_for(key, claim)).unwrap_or_default();
+        let terms: Option<Vec<_>> = volumes.iter().map(|volume| node_terms(volume)).collect();
         match terms {
-            _ if found.is_empty() => {
+            _ if volumes.is_empty() => {
                 self.unmet.get_or_insert(Unmet::Volume);
             }
             Some(terms) => self.reach.push(terms.into_iter().flatten().collect()),

@@ -69,7 +69,7 @@ impl Topology {
     pub fn add_node(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
         let keys: Vec<_> = self.keys.iter().map(|(key, _)| key).collect();
         for key in keys {
-            self.enter(nodes, key, id);
+            self.add_to_domain(nodes, key, id);
         }
         let node = &nodes.slab[id];
         for (_, counter) in self.counters.iter_mut() {
@@ -87,19 +87,19 @@ impl Topology {
         }
         let values = std::mem::take(&mut nodes.slab[id].values);
         for (key, domain) in values {
-            self.leave(key, domain, id);
+            self.remove_from_domain(key, domain, id);
         }
     }
 
     fn count_node_pods(&mut self, node: &Node, classes: &Slab<ClassId, Class>, is_added: bool) {
-        for (class, pods) in &node.here {
+        for (class, pods) in &node.pods_by_class {
             for counter in &classes[*class].links.counted_by {
                 self.counters[*counter].pods(node, *pods, is_added);
             }
         }
     }
 
-    fn enter(&mut self, nodes: &mut Nodes, id: KeyId, node: NodeId) {
+    fn add_to_domain(&mut self, nodes: &mut Nodes, id: KeyId, node: NodeId) {
         let key = &mut self.keys[id];
         let facts = nodes.slab[node].facts.as_ref();
         let Some(value) = facts.and_then(|facts| facts.labels.get(&key.name)) else { return };
@@ -119,7 +119,7 @@ impl Topology {
         nodes.slab[node].values.push((id, domain));
     }
 
-    fn leave(&mut self, id: KeyId, domain: DomainId, node: NodeId) {
+    fn remove_from_domain(&mut self, id: KeyId, domain: DomainId, node: NodeId) {
         let key = &mut self.keys[id];
         let was_coarse = key.is_coarse();
         key.domains[domain].nodes.retain(|member| *member != node);
@@ -177,7 +177,7 @@ impl Topology {
         for (weight, term) in &facts.preferred_affinity {
             let counter =
                 self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected(vec![term.clone()]));
-            own_links.wishes.push((*weight, counter));
+            own_links.preferred_affinity.push((*weight, counter));
         }
         for (term, role) in carried(&facts) {
             let counter =
@@ -204,15 +204,24 @@ impl Topology {
         }
 
         let links = &mut classes[id].links;
-        let Links { near, apart, hard, soft, siblings, wishes, .. } = own_links;
-        let near_itself = selects_itself(&facts, labels);
-        *links = Links { near, near_itself, apart, hard, soft, siblings, wishes, ..std::mem::take(links) };
+        let Links { near, apart, hard, soft, siblings, preferred_affinity, .. } = own_links;
+        let matches_own_affinity = selects_itself(&facts, labels);
+        *links = Links {
+            near,
+            matches_own_affinity,
+            apart,
+            hard,
+            soft,
+            siblings,
+            preferred_affinity,
+            ..std::mem::take(links)
+        };
     }
 
     /// Drops the counters that only this class used. The class has no pods left.
-    pub fn remove_class(&mut self, nodes: &mut Nodes, classes: &mut Slab<ClassId, Class>, gone: &Class) {
-        self.directory.remove_class(gone.id, &gone.facts);
-        for id in gone.links.referenced() {
+    pub fn remove_class(&mut self, nodes: &mut Nodes, classes: &mut Slab<ClassId, Class>, removed: &Class) {
+        self.directory.remove_class(removed.id, &removed.facts);
+        for id in removed.links.referenced() {
             let counter = &mut self.counters[id];
             counter.users -= 1;
             if counter.users > 0 {
@@ -242,23 +251,23 @@ impl Topology {
     /// Relinks a class and recounts its pods after its namespace's labels changed.
     pub fn relink_class(&mut self, nodes: &Nodes, class: &mut Class, namespace: &Labels) {
         let facts = class.facts.clone();
-        let mut new = Links { near_itself: selects_itself(&facts, namespace), ..class.links.unlinked() };
+        let mut new_links = Links { matches_own_affinity: selects_itself(&facts, namespace), ..class.links.unlinked() };
         for id in self.directory.counters(&facts) {
-            new.link(id, &self.counters[id].query, &facts, namespace);
+            new_links.link(id, &self.counters[id].query, &facts, namespace);
         }
 
-        let old = std::mem::replace(&mut class.links, new);
-        for (counters, added) in [(&old.counted_by, false), (&class.links.counted_by, true)] {
+        let old_links = std::mem::replace(&mut class.links, new_links);
+        for (counters, is_added) in [(&old_links.counted_by, false), (&class.links.counted_by, true)] {
             for id in counters {
                 for node in class.on.iter() {
-                    self.count_class(*id, &nodes.slab[*node], class.id, added);
+                    self.count_class(*id, &nodes.slab[*node], class.id, is_added);
                 }
             }
         }
     }
 
     fn count_class(&mut self, counter: CounterId, node: &Node, class: ClassId, is_added: bool) {
-        if let Some(pods) = node.here.get(&class) {
+        if let Some(pods) = node.pods_by_class.get(&class) {
             self.counters[counter].pods(node, *pods, is_added);
         }
     }
@@ -316,7 +325,7 @@ impl Topology {
         let id = self.keys.insert(key);
         self.by_name.insert(name.to_owned(), id);
         for node in nodes.present.clone() {
-            self.enter(nodes, id, node);
+            self.add_to_domain(nodes, id, node);
         }
         id
     }

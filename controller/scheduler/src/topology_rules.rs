@@ -21,7 +21,7 @@ pub enum Part {
 }
 
 impl Topology {
-    fn reads(&self, counter: &Counter, part: Part) -> bool {
+    fn is_in_part(&self, counter: &Counter, part: Part) -> bool {
         match part {
             Part::All => true,
             Part::Coarse => self.keys[counter.key].is_coarse(),
@@ -34,20 +34,20 @@ impl Topology {
     pub fn read(&self, links: &Links, node: &Node, part: Part) -> Result<TopologyScore, Reason<'static>> {
         let read = |id: &CounterId| {
             let counter = &self.counters[*id];
-            self.reads(counter, part).then(|| (counter, node.value(counter.key)))
+            self.is_in_part(counter, part).then(|| (counter, node.value(counter.key)))
         };
-        let at = |(counter, domain): (&Counter, Option<DomainId>)| domain.map_or(0, |domain| counter.at(domain));
+        let count_of = |(counter, domain): (&Counter, Option<DomainId>)| domain.map_or(0, |domain| counter.at(domain));
 
-        let is_first_of_group = links.near_itself && links.near.iter().all(|id| self.counters[*id].total == 0);
+        let is_first_of_group = links.matches_own_affinity && links.near.iter().all(|id| self.counters[*id].total == 0);
         for (counter, domain) in links.near.iter().filter_map(read) {
             if domain.is_none_or(|domain| counter.at(domain) == 0 && !is_first_of_group) {
                 return Err(Reason::PodAffinity);
             }
         }
-        if links.apart.iter().filter_map(read).any(|reading| at(reading) > 0) && !bug!("anti_affinity_ignored") {
+        if links.apart.iter().filter_map(read).any(|reading| count_of(reading) > 0) && !bug!("anti_affinity_ignored") {
             return Err(Reason::PodAntiAffinity);
         }
-        if links.repelled_by.iter().filter_map(read).any(|reading| at(reading) > 0)
+        if links.repelled_by.iter().filter_map(read).any(|reading| count_of(reading) > 0)
             && !bug!("anti_affinity_of_others_ignored")
         {
             return Err(Reason::ExistingAntiAffinity);
@@ -62,29 +62,29 @@ impl Topology {
             }
         }
 
-        let mut pull = TopologyScore::default();
-        for (weight, id) in links.wishes.iter().chain(&links.pulled_by) {
-            pull.affinity += read(id).map_or(0, |reading| weight * i64::from(at(reading)));
+        let mut score = TopologyScore::default();
+        for (weight, id) in links.preferred_affinity.iter().chain(&links.pulled_by) {
+            score.affinity += read(id).map_or(0, |reading| weight * i64::from(count_of(reading)));
         }
         for (counter, domain) in links.soft.iter().filter_map(read) {
-            pull.crowding += domain.map_or(NO_DOMAIN, |domain| i64::from(counter.at(domain)) * weight(counter));
+            score.crowding += domain.map_or(NO_DOMAIN, |domain| i64::from(counter.at(domain)) * weight(counter));
         }
         if let Some((counter, domain)) = links.siblings.as_ref().and_then(read) {
-            pull.neighbours = i64::from(domain.map_or(0, |domain| counter.at(domain)));
+            score.neighbours = i64::from(domain.map_or(0, |domain| counter.at(domain)));
         }
-        Ok(pull)
+        Ok(score)
     }
 
     /// The nodes by zone, with each zone's sibling count, lowest first. None if the class has no owner, there are many
-    /// zones, or any of the `nodes` has no zone.
-    pub fn zones(&self, links: &Links, nodes: usize) -> Option<Vec<(i64, &[NodeId])>> {
+    /// zones, or any of the `node_count` nodes has no zone.
+    pub fn zones(&self, links: &Links, node_count: usize) -> Option<Vec<(i64, &[NodeId])>> {
         let counter = &self.counters[links.siblings?];
         let key = Some(&self.keys[counter.key]).filter(|key| key.is_coarse())?;
         let mut zones: Vec<_> =
             key.domains.iter().map(|(id, zone)| (i64::from(counter.at(id)), &zone.nodes[..])).collect();
         zones.sort_by_key(|(siblings, _)| *siblings);
         let zoned_nodes: usize = zones.iter().map(|(_, nodes)| nodes.len()).sum();
-        (zoned_nodes == nodes).then_some(zones)
+        (zoned_nodes == node_count).then_some(zones)
     }
 
     /// The coarse keys of the counters that a class reads. Nodes with equal domains for them share those counts.
@@ -102,7 +102,7 @@ impl Topology {
         if links.near.is_empty() && links.hard.is_empty() && links.soft.is_empty() {
             return Vec::new();
         }
-        let fine = |id: &CounterId| Some(&self.counters[*id]).filter(|counter| self.reads(counter, Part::Fine));
+        let fine = |id: &CounterId| Some(&self.counters[*id]).filter(|counter| self.is_in_part(counter, Part::Fine));
         let near = links.near.iter().map(|id| i64::from(self.counters[*id].total == 0));
         let hard = links.hard.iter().filter_map(|spread| Some(fewest(fine(&spread.counter)?, spread)));
         let soft = links.soft.iter().filter_map(|id| Some(weight(fine(id)?)));
@@ -111,10 +111,10 @@ impl Topology {
 
     /// The fine-grained counters that a class reads, each with its changelog position.
     pub fn fine_counters(&self, links: &Links) -> Vec<(CounterId, u64)> {
-        let mut read: Vec<_> = links.read().filter(|id| self.reads(&self.counters[*id], Part::Fine)).collect();
-        read.sort();
-        read.dedup();
-        read.into_iter().map(|id| (id, self.counters[id].log.end())).collect()
+        let mut counters: Vec<_> = links.read().filter(|id| self.is_in_part(&self.counters[*id], Part::Fine)).collect();
+        counters.sort();
+        counters.dedup();
+        counters.into_iter().map(|id| (id, self.counters[id].log.end())).collect()
     }
 
     /// The nodes in a counter's domains that changed since a position, or None if the log no longer reaches back that
@@ -129,8 +129,8 @@ impl Topology {
 
 /// The minimum count. Below `minDomains`, missing domains count as empty.
 fn fewest(counter: &Counter, hard: &HardSpread) -> i64 {
-    let missing = (counter.domains.len() as i64) < hard.min_domains;
-    if missing { 0 } else { i64::from(counter.domains.fewest()) }
+    let has_too_few_domains = (counter.domains.len() as i64) < hard.min_domains;
+    if has_too_few_domains { 0 } else { i64::from(counter.domains.fewest()) }
 }
 
 /// The weight of one pod, in thousandths. As in kube-scheduler it grows with the number of domains, or else zones with

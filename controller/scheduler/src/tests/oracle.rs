@@ -50,7 +50,7 @@ struct World<'a> {
 impl<'a> World<'a> {
     fn of(scheduler: &'a Scheduler) -> Self {
         let placed = scheduler.pods.iter().filter_map(|(_, pod)| {
-            let (node, ending) = match pod.place {
+            let (node, ending) = match pod.state {
                 PodState::Waiting | PodState::Backoff(_) => return None,
                 PodState::Assumed(node) | PodState::Reserved { node, .. } => (node, false),
                 PodState::Bound { node, ending } => (node, ending),

@@ -13,7 +13,7 @@ impl Scheduler {
         let state = &self.state;
         for (_, node) in state.nodes.slab.iter() {
             let here: BTreeSet<_> =
-                node.here.iter().map(|(c, h)| format!("{:?} {h:?}", state.classes[*c].facts)).collect();
+                node.pods_by_class.iter().map(|(c, h)| format!("{:?} {h:?}", state.classes[*c].facts)).collect();
             let siblings: BTreeSet<_> = state
                 .owners
                 .iter()
@@ -29,7 +29,7 @@ impl Scheduler {
                 format!("node {}", node.name),
                 format!(
                     "{sums:?} {here:?} {siblings:?} {} {:?}",
-                    node.plain,
+                    node.is_unrestricted,
                     state.nodes.outlines[state.nodes.find(&node.name).unwrap().index()]
                 ),
             );
@@ -57,7 +57,7 @@ impl Scheduler {
             all.insert(format!("class {:?}", class.facts), format!("{} {parts:?}", class.members));
         }
         for (_, pod) in self.pods.iter() {
-            let place = match pod.place {
+            let place = match pod.state {
                 PodState::Waiting | PodState::Backoff(_) => "waits".to_owned(),
                 PodState::Assumed(node) => format!("assumed on {}", state.nodes.slab[node].name),
                 PodState::Reserved { node, .. } => format!("has room on {}", state.nodes.slab[node].name),
@@ -66,7 +66,7 @@ impl Scheduler {
             all.insert(format!("pod {} {}", pod.key, pod.uid), format!("{place} {:?}", state.classes[pod.class].facts));
         }
         let later =
-            self.pods.iter().filter(|(_, p)| matches!(p.place, PodState::Backoff(_))).map(|(_, p)| p.key.to_string());
+            self.pods.iter().filter(|(_, p)| matches!(p.state, PodState::Backoff(_))).map(|(_, p)| p.key.to_string());
         all.insert(
             "queue".into(),
             format!("{:?}", self.queue.names().into_iter().chain(later).collect::<BTreeSet<_>>()),
@@ -79,11 +79,11 @@ impl Scheduler {
     /// Copies another scheduler's assumed placements.
     pub fn assume_as(&mut self, other: &Scheduler) {
         for (_, pod) in other.pods.iter() {
-            let (PodState::Assumed(node) | PodState::Reserved { node, .. }) = pod.place else { continue };
+            let (PodState::Assumed(node) | PodState::Reserved { node, .. }) = pod.state else { continue };
             let node = self.state.nodes.find_or_insert(&other.state.nodes.slab[node].name);
             let id = self.by_key[&pod.key];
             self.leave(id);
-            let same = match pod.place {
+            let same = match pod.state {
                 PodState::Reserved { until, .. } => PodState::Reserved { node, until },
                 _ => PodState::Assumed(node),
             };
