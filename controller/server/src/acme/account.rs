@@ -84,9 +84,9 @@ impl AcmeServer {
 
         let contact = format!("mailto:{email}");
         let contact = (!email.is_empty()).then_some(contact.as_str());
-        let new =
+        let new_account =
             NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
-        let created = builder.create(&new, directory.clone(), None).await;
+        let created = builder.create(&new_account, directory.clone(), None).await;
         let (account, credentials) = created.with_context(|| format!("creating an account with {directory}"))?;
         secrets::write(client, &key, "Opaque", &[(&name, &skiff_json::to_string(&credentials)?)]).await?;
         Ok(account)

@@ -49,7 +49,7 @@ struct AcmeController {
     leading: LeaderContext,
     client: Client,
     heartbeats: Arc<Heartbeats>,
-    pace: OrderLimiter,
+    limiter: OrderLimiter,
     renewal_info: RenewalInfo,
     /// The Secrets that have a failure in the store.
     stored: BTreeSet<Key>,
@@ -67,7 +67,7 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
         leading,
         heartbeats: server.heartbeats.clone(),
         stored: failures.keys().cloned().collect(),
-        pace: OrderLimiter::resume(failures),
+        limiter: OrderLimiter::resume(failures),
         renewal_info: RenewalInfo::default(),
         unwritten: BTreeMap::new(),
     };
@@ -75,21 +75,21 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     loop {
         // The view already includes all earlier changes.
         changes = changes.resubscribe();
-        let wishes = acme::certificate_requests(&controller.leading.view.read());
-        let is_complete = controller.reconcile_all(&wishes).await;
-        server.certificate_expiries.send_replace(controller.pace.expiries());
-        server.health_inputs.own.failed_orders.send_replace(controller.pace.failed_orders());
+        let requests = acme::certificate_requests(&controller.leading.view.read());
+        let is_complete = controller.reconcile_all(&requests).await;
+        server.certificate_expiries.send_replace(controller.limiter.expiries());
+        server.health_inputs.own.failed_orders.send_replace(controller.limiter.failed_orders());
         if !is_complete {
             continue;
         }
 
-        let concerns = |change: &Change| match change.resource.plural.as_str() {
-            "secrets" => wishes.contains_key(&change.key),
+        let is_relevant = |change: &Change| match change.resource.plural.as_str() {
+            "secrets" => requests.contains_key(&change.key),
             "configmaps" => change.key.name == CONFIG,
             plural => plural.starts_with("ingress") || change.resource.group == gateway::GROUP,
         };
         let update = async {
-            while matches!(changes.recv().await?, Changes::These(update) if !update.iter().any(concerns)) {}
+            while matches!(changes.recv().await?, Changes::These(update) if !update.iter().any(is_relevant)) {}
             Ok(())
         };
         if let Ok(Err(RecvError::Closed)) = timeout(RESYNC_INTERVAL, update).await {
@@ -113,37 +113,39 @@ pub fn metrics(server: &ServerState) -> String {
         return String::new();
     }
 
-    let series = expiries
-        .iter()
-        .map(|(key, at)| (labels(&[("namespace", &key.namespace), ("secret", &key.name)]), at.as_second() as f64));
+    let series = expiries.iter().map(|(key, expires_at)| {
+        (labels(&[("namespace", &key.namespace), ("secret", &key.name)]), expires_at.as_second() as f64)
+    });
     family("skiff_acme_certificate_expiry_timestamp_seconds", "When the certificate in a Secret expires.", series)
 }
 
 impl AcmeController {
     /// Returns false if a namespace has used up its turn.
-    async fn reconcile_all(&mut self, wishes: &BTreeMap<Key, CertificateRequest>) -> bool {
-        self.pace.prune(|key| wishes.contains_key(key), Timestamp::now());
-        self.renewal_info.prune(|key| wishes.contains_key(key));
-        self.unwritten.retain(|key, _| wishes.contains_key(key));
+    async fn reconcile_all(&mut self, requests: &BTreeMap<Key, CertificateRequest>) -> bool {
+        self.limiter.prune(|key| requests.contains_key(key), Timestamp::now());
+        self.renewal_info.prune(|key| requests.contains_key(key));
+        self.unwritten.retain(|key, _| requests.contains_key(key));
 
         let mut spent = BTreeMap::<&str, Duration>::new();
         let mut is_complete = true;
-        for (key, wish) in wishes.iter().filter(|(_, wish)| !wish.is_premature || wish.rejection.is_some()) {
-            let situation = self.situation(key, wish);
+        for (key, request) in
+            requests.iter().filter(|(_, request)| !request.is_premature || request.rejection.is_some())
+        {
+            let situation = self.input_hash(key, request);
             let spent = spent.entry(&key.namespace).or_default();
 
-            if self.pace.waits(key, &situation, Timestamp::now()) {
-                self.report_failure(key, wish).await;
+            if self.limiter.waits(key, &situation, Timestamp::now()) {
+                self.report_failure(key, request).await;
             } else if *spent < TURN {
-                let begun = Instant::now();
-                self.reconcile(key, wish, situation).await;
-                *spent += begun.elapsed();
+                let started_at = Instant::now();
+                self.reconcile(key, request, situation).await;
+                *spent += started_at.elapsed();
             } else {
                 is_complete = false;
             }
         }
 
-        let resolved: Vec<_> = self.stored.iter().filter(|key| self.pace.failure(key).is_none()).cloned().collect();
+        let resolved: Vec<_> = self.stored.iter().filter(|key| self.limiter.failure(key).is_none()).cloned().collect();
         for key in resolved {
             self.store_failure(&key).await;
         }
@@ -151,24 +153,24 @@ impl AcmeController {
     }
 
     /// A hash of all inputs of an order. A change of any of them resets the backoff.
-    fn situation(&mut self, key: &Key, wish: &CertificateRequest) -> String {
+    fn input_hash(&mut self, key: &Key, request: &CertificateRequest) -> String {
         let view = self.leading.view.read();
         let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|config| &config.identity.resource_version);
-        if self.pace.follow_config(config.map_or("", String::as_str)) {
+        if self.limiter.follow_config(config.map_or("", String::as_str)) {
             self.renewal_info = RenewalInfo::default();
         }
 
         let secret = view.secrets.get(key).map(|secret| &secret.identity.resource_version);
-        hex::encode(&Sha256::digest(format!("{:?}", (&wish.hosts, &wish.rejection, config, secret)))[..16])
+        hex::encode(&Sha256::digest(format!("{:?}", (&request.hosts, &request.rejection, config, secret)))[..16])
     }
 
-    async fn reconcile(&mut self, key: &Key, wish: &CertificateRequest, situation: String) {
+    async fn reconcile(&mut self, key: &Key, request: &CertificateRequest, situation: String) {
         let mut attempt = Attempt { situation, severity: Severity::Local, expiry: None };
-        let error = match self.ensure_certificate(key, wish, &mut attempt).await {
-            Ok(Some(next_check)) => return self.pace.rest(key, attempt, next_check),
+        let error = match self.ensure_certificate(key, request, &mut attempt).await {
+            Ok(Some(next_check)) => return self.limiter.rest(key, attempt, next_check),
             Ok(None) => {
-                let message = format!("the Secret {:?} has a new certificate for {:?}", key.name, wish.hosts);
-                return self.record(key, wish, false, &message).await;
+                let message = format!("the Secret {:?} has a new certificate for {:?}", key.name, request.hosts);
+                return self.record_events(key, request, false, &message).await;
             }
             Err(error) => error,
         };
@@ -184,16 +186,16 @@ impl AcmeController {
         }
 
         let has_reached_ca = attempt.severity != Severity::Local;
-        self.pace.fail(key, attempt, &wish.hosts, &reason, Timestamp::now());
+        self.limiter.fail(key, attempt, &request.hosts, &reason, Timestamp::now());
         if has_reached_ca {
             self.store_failure(key).await;
         }
-        self.report_failure(key, wish).await;
+        self.report_failure(key, request).await;
     }
 
     /// Makes the store match the limiter for one Secret.
     async fn store_failure(&mut self, key: &Key) {
-        let failure = self.pace.failure(key);
+        let failure = self.limiter.failure(key);
         match stored::write(&self.leading, key, failure).await {
             Ok(()) if failure.is_some() => {
                 self.stored.insert(key.clone());
@@ -205,15 +207,21 @@ impl AcmeController {
         }
     }
 
-    async fn report_failure(&mut self, key: &Key, wish: &CertificateRequest) {
-        if let Some(report) = self.pace.take_report(key, Timestamp::now()) {
-            self.record(key, wish, true, &format!("obtaining a certificate for {:?}: {report}", wish.hosts)).await;
+    async fn report_failure(&mut self, key: &Key, request: &CertificateRequest) {
+        if let Some(report) = self.limiter.take_report(key, Timestamp::now()) {
+            self.record_events(
+                key,
+                request,
+                true,
+                &format!("obtaining a certificate for {:?}: {report}", request.hosts),
+            )
+            .await;
         }
     }
 
-    async fn record(&self, key: &Key, wish: &CertificateRequest, is_warning: bool, message: &str) {
+    async fn record_events(&self, key: &Key, request: &CertificateRequest, is_warning: bool, message: &str) {
         tracing::info!(secret = %key, "{message}");
-        for note in &wish.notes {
+        for note in &request.notes {
             let reason = if is_warning { note.reason } else { "CertificateIssued" };
             let note = EventNote { warning: is_warning, reason, message: message.into(), ..note.clone() };
             self.leading.events.record(&self.client, &note, "acme").await;
@@ -246,23 +254,27 @@ impl AcmeController {
             replaces = window.and(current.id);
         }
 
-        let usable = |pair: &[String; 2]| {
-            Certificate::covering(pair[0].as_bytes(), hosts).filter(|new| new.renewal(None) > Timestamp::now())
+        let usable_certificate = |pair: &[String; 2]| {
+            Certificate::covering(pair[0].as_bytes(), hosts)
+                .filter(|certificate| certificate.renewal(None) > Timestamp::now())
         };
-        let pair = match self.unwritten.remove(key).filter(|pair| usable(pair).is_some()) {
+        let pair = match self.unwritten.remove(key).filter(|pair| usable_certificate(pair).is_some()) {
             Some(pair) => pair,
             None => self.order(key, hosts, replaces.clone(), attempt).await?,
         };
-        let new = usable(&pair).context(
+        let certificate = usable_certificate(&pair).context(
             "the ACME server issued a certificate that is for other hosts or already due for renewal; check this server's clock",
         )?;
 
         attempt.severity = Severity::Local;
         let entries = [("tls.crt", pair[0].as_str()), ("tls.key", &pair[1])];
         let written = secrets::write(&self.client, key, "kubernetes.io/tls", &entries).await;
-        written.inspect_err(|_| drop(self.unwritten.insert(key.clone(), pair)))?;
+        if let Err(error) = written {
+            self.unwritten.insert(key.clone(), pair);
+            return Err(error);
+        }
 
-        if let Some(id) = replaces.and(new.id) {
+        if let Some(id) = replaces.and(certificate.id) {
             self.renewal_info.renewed(key, id, Timestamp::now());
         }
         Ok(None)
@@ -289,7 +301,7 @@ impl AcmeController {
         attempt: &mut Attempt,
     ) -> anyhow::Result<[String; 2]> {
         ensure!(
-            self.pace.held_until(hosts, Timestamp::now()).is_none(),
+            self.limiter.held_until(hosts, Timestamp::now()).is_none(),
             "the ACME server's Retry-After has not passed"
         );
 
@@ -297,7 +309,7 @@ impl AcmeController {
         let ordering = async {
             let account = AcmeServer::configured(&self.client, &retry_after).await?.account(&self.client).await?;
             ensure!(
-                self.pace.spend(&key.namespace, Timestamp::now()),
+                self.limiter.spend(&key.namespace, Timestamp::now()),
                 "this namespace has ordered too many certificates within an hour"
             );
             attempt.severity = Severity::Order;
@@ -308,7 +320,7 @@ impl AcmeController {
         let has_ordered = attempt.severity == Severity::Order;
         if let Some(until) = retry_after.take().filter(|_| !matches!(ordered, Ok(Ok(_)))) {
             // Most rate limits are per domain, and one tenant's must not block the others' renewals.
-            self.pace.hold(has_ordered.then(|| hosts.clone()), until);
+            self.limiter.hold(has_ordered.then(|| hosts.clone()), until);
         }
         secrets::remove(&self.client, &acme::challenges()).await;
         ordered.context("the ACME order timed out")?

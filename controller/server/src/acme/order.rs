@@ -26,15 +26,15 @@ pub async fn certificate(
     (client, leading, heartbeats): (&Client, &LeaderContext, &Heartbeats),
 ) -> anyhow::Result<[String; 2]> {
     let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = place(account, &names, replaces).await.context("ordering")?;
+    let mut order = place_order(account, &names, replaces).await.context("ordering")?;
     let responses = challenges(&mut order, false).await?.join("\n");
     let revision = secrets::write(client, &acme::challenges(), Secret::CHALLENGES, &[("token", &responses)]).await?;
-    let applied =
+    let applied_revision =
         || heartbeats.least_applied(leading.view.read().nodes.iter().map(|(key, _)| key.name.as_str()), Instant::now());
-    let begun = Instant::now();
-    let mut period = tokio::time::interval(Duration::from_millis(100));
-    while applied() < revision && begun.elapsed() < NODE_SYNC_TIMEOUT {
-        period.tick().await;
+    let started_at = Instant::now();
+    let mut poll_interval = tokio::time::interval(Duration::from_millis(100));
+    while applied_revision() < revision && started_at.elapsed() < NODE_SYNC_TIMEOUT {
+        poll_interval.tick().await;
     }
 
     let retry = RetryPolicy::new().timeout(Duration::from_secs(70));
@@ -46,7 +46,7 @@ pub async fn certificate(
 
 /// Naming the certificate that an order replaces exempts it from rate limits. The CA rejects that for a certificate of
 /// another account, or for one that was already replaced (RFC 9773, section 5).
-async fn place(
+async fn place_order(
     account: &Account,
     names: &[Identifier],
     replaces: Option<CertificateIdentifier<'static>>,
@@ -108,7 +108,7 @@ async fn validation_error(order: &mut Order) -> Option<String> {
     loop {
         let mut authorization = authorizations.next().await?.ok()?;
         if let Some(problem) =
-            authorization.refresh().await.ok()?.challenges.iter().find_map(|tried| tried.error.as_ref())
+            authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.as_ref())
         {
             return problem.detail.clone();
         }
@@ -176,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn a_certificate_is_renewed_even_if_the_ca_does_not_accept_its_identifier() {
         let replaces = CertificateIdentifier { authority_key_identifier: "a".into(), serial: "b".into() };
-        let mut order = place(&account_at(Ca::default()).await, &[], Some(replaces)).await.unwrap();
+        let mut order = place_order(&account_at(Ca::default()).await, &[], Some(replaces)).await.unwrap();
         assert_eq!(order.state().status, OrderStatus::Pending);
     }
 

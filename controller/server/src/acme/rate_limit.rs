@@ -105,24 +105,28 @@ impl OrderLimiter {
     }
 
     pub fn held_until(&self, hosts: &BTreeSet<String>, now: Timestamp) -> Option<Timestamp> {
-        let holds = self.holds.iter().filter(|(held, _)| held.as_ref().is_none_or(|held| !held.is_disjoint(hosts)));
+        let holds = self
+            .holds
+            .iter()
+            .filter(|(held_hosts, _)| held_hosts.as_ref().is_none_or(|held_hosts| !held_hosts.is_disjoint(hosts)));
         holds.map(|(_, until)| *until).max().filter(|until| *until > now)
     }
 
     /// Records a failure, and decides when to try again.
     pub fn fail(&mut self, key: &Key, attempt: Attempt, hosts: &BTreeSet<String>, reason: &str, now: Timestamp) {
         let Attempt { situation, severity, expiry } = attempt;
-        let before = self.waiting.get(key).filter(|wait| wait.situation == situation).map_or(0, |wait| wait.failures);
+        let previous_failures =
+            self.waiting.get(key).filter(|wait| wait.situation == situation).map_or(0, |wait| wait.failures);
         let step = match severity {
-            Severity::Local => (before + 1).min(LOCAL_WAITS),
-            Severity::Order => (before + 1).min(WAITS_MINUTES.len()),
+            Severity::Local => (previous_failures + 1).min(LOCAL_WAITS),
+            Severity::Order => (previous_failures + 1).min(WAITS_MINUTES.len()),
             Severity::Final => WAITS_MINUTES.len(),
         };
 
         let backoff = now + SignedDuration::from_mins(WAITS_MINUTES[step - 1]);
-        let until = self.held_until(hosts, now).map_or(backoff, |held| held.max(backoff));
+        let until = self.held_until(hosts, now).map_or(backoff, |hold_deadline| hold_deadline.max(backoff));
         let reason = Some(reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
-        let wait = Wait { situation, until, expiry, failures: step.max(before), reason, reported: None };
+        let wait = Wait { situation, until, expiry, failures: step.max(previous_failures), reason, reported: None };
         self.waiting.insert(key.clone(), wait);
     }
 
@@ -133,9 +137,9 @@ impl OrderLimiter {
         let reason = wait.reason.as_ref().filter(|_| is_due)?;
         wait.reported = Some(now);
 
-        let left = SignedDuration::from_mins((wait.until.duration_since(now).as_secs() + 59) / 60);
-        let mut report = format!("{reason}; retrying in {left:#}");
-        if left > REPORT_INTERVAL {
+        let remaining = SignedDuration::from_mins((wait.until.duration_since(now).as_secs() + 59) / 60);
+        let mut report = format!("{reason}; retrying in {remaining:#}");
+        if remaining > REPORT_INTERVAL {
             report += ", or once you remove the ACME annotation and add it again";
         }
         report.extend(wait.expiry.map(|expiry| format!("; the current certificate is valid until {expiry}")));
@@ -145,7 +149,9 @@ impl OrderLimiter {
     /// Counts an order if the namespace is within its limit.
     pub fn spend(&mut self, namespace: &str, now: Timestamp) -> bool {
         let is_allowed = self.orders.iter().filter(|(ordered_in, _)| ordered_in == namespace).count() < ORDERS_MAX;
-        self.orders.extend(is_allowed.then(|| (namespace.to_owned(), now)));
+        if is_allowed {
+            self.orders.push((namespace.to_owned(), now));
+        }
         is_allowed
     }
 
@@ -153,7 +159,7 @@ impl OrderLimiter {
     pub fn prune(&mut self, is_requested: impl Fn(&Key) -> bool, now: Timestamp) {
         self.waiting.retain(|key, _| is_requested(key));
         self.holds.retain(|(_, until)| *until > now);
-        self.orders.retain(|(_, at)| now.duration_since(*at).as_hours() < 1);
+        self.orders.retain(|(_, ordered_at)| now.duration_since(*ordered_at).as_hours() < 1);
     }
 }
 

@@ -15,10 +15,10 @@ pub fn kind(plural: &str) -> anyhow::Result<Arc<Kind>> {
 }
 
 pub async fn read(client: &Client, key: &Key) -> anyhow::Result<Option<Value>> {
-    let found = client.find(&*kind("secrets")?, &key.namespace, &key.name).await?;
-    let is_own = found.as_ref().is_none_or(|secret| meta::annotation(secret, ANNOTATION) == Some("true"));
+    let existing = client.find(&*kind("secrets")?, &key.namespace, &key.name).await?;
+    let is_own = existing.as_ref().is_none_or(|secret| meta::annotation(secret, ANNOTATION) == Some("true"));
     ensure!(is_own, "the Secret {key} is not managed by ACME; delete it, or annotate it with {ANNOTATION}=true");
-    Ok(found)
+    Ok(existing)
 }
 
 pub fn entry(secret: &Value, name: &str) -> Option<Vec<u8>> {
@@ -28,12 +28,12 @@ pub fn entry(secret: &Value, name: &str) -> Option<Vec<u8>> {
 /// Sets these entries and returns the resulting revision.
 pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &str)]) -> anyhow::Result<u64> {
     let kind = kind("secrets")?;
-    let found = read(client, key).await?;
-    let is_new = found.is_none();
+    let existing = read(client, key).await?;
+    let is_new = existing.is_none();
 
     let metadata = json!({"name": key.name, "annotations": {ANNOTATION: "true"}});
     let mut secret =
-        found.unwrap_or(json!({"apiVersion": "v1", "kind": "Secret", "type": type_, "metadata": metadata}));
+        existing.unwrap_or(json!({"apiVersion": "v1", "kind": "Secret", "type": type_, "metadata": metadata}));
     for (name, text) in entries {
         secret["data"][*name] = base64::encode(text.as_bytes()).into();
     }

@@ -37,7 +37,7 @@ const EXPORT_BYTES_MAX: usize = 16 << 20;
 /// The status of a slower backup folder is the last known one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn failed(error: anyhow::Error) -> Status {
+fn internal_error(error: anyhow::Error) -> Status {
     Status::failure(500, "InternalError", format!("{error:#}"))
 }
 
@@ -49,23 +49,23 @@ pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> 
                 Query::try_from_uri(&request.uri).map_err(|error| Status::bad_request(error.body_text()))?;
             Ok(stream(server, contents))
         }
-        (Method::POST, NOW) => Ok(Json(take(&server).await.map_err(failed)?).into_response()),
+        (Method::POST, NOW) => Ok(Json(take_backup(&server).await.map_err(internal_error)?).into_response()),
         (Method::POST, EXPORTED) => {
             let body = axum::body::to_bytes(body, EXPORT_BYTES_MAX).await;
             let body = body.map_err(|error| Status::bad_request(error.to_string()))?;
             let export = skiff_json::from_slice(&body).map_err(|error| Status::bad_request(error.to_string()))?;
 
-            status::note_export(&server, export).await.map_err(failed)?;
+            status::note_export(&server, export).await.map_err(internal_error)?;
             Ok(Json(json!({})).into_response())
         }
         (Method::GET, STATUS) => {
             if tokio::time::timeout(REFRESH_TIMEOUT, status::refresh(&server)).await.is_err() {
                 tracing::debug!("the backup folder is slow, so its last known content is reported");
             }
-            Ok(Json(status::of_cluster(&server).await.map_err(failed)?).into_response())
+            Ok(Json(status::of_cluster(&server).await.map_err(internal_error)?).into_response())
         }
         (Method::GET, BUCKET) => match &server.options.backup.bucket {
-            Some(bucket) => Ok(Json(bucket.list().await.map_err(failed)?).into_response()),
+            Some(bucket) => Ok(Json(bucket.list().await.map_err(internal_error)?).into_response()),
             None => Ok(Json(json!([])).into_response()),
         },
         (method @ (Method::GET | Method::POST), RECOVER) => {
@@ -86,7 +86,7 @@ pub(crate) async fn handle(server: Arc<ServerState>, request: Request<Body>) -> 
     }
 }
 
-async fn take(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
+async fn take_backup(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
     let (path, summary) = folder::save(server.clone(), MANUAL).await?;
     let uploaded = upload::run(server, MANUAL).await;
     scheduled::UPLOAD_DUE.notify_one();
@@ -101,9 +101,10 @@ async fn take(server: &Arc<ServerState>) -> anyhow::Result<skiff_json::Value> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let url = schedule.bucket.as_ref().filter(|_| uploaded.is_ok()).map(|bucket| format!("{}/{name}", bucket.url()));
 
-    let rejected = uploaded.err().map(|error| format!("the bucket does not have the backup: {error:#}"));
-    let images = summary.image_error.as_ref().map(|error| format!("the backup lacks the registry's images: {error}"));
-    let warnings: Vec<_> = [summary.failure(), images, rejected].into_iter().flatten().collect();
+    let upload_warning = uploaded.err().map(|error| format!("the bucket does not have the backup: {error:#}"));
+    let image_warning =
+        summary.image_error.as_ref().map(|error| format!("the backup lacks the registry's images: {error}"));
+    let warnings: Vec<_> = [summary.failure(), image_warning, upload_warning].into_iter().flatten().collect();
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
 
     let torn = summary.data().filter(|volume| volume.copy == VolumeCopy::WhileInUse);
@@ -123,7 +124,7 @@ fn stream(server: Arc<ServerState>, contents: Contents) -> Response {
     let abandoned = CancellationToken::new();
     let guard = abandoned.clone().drop_guard();
     let body = ReaderStream::with_capacity(reader, PIPE_BYTES).inspect(move |_| {
-        let _held = &guard;
+        let _guard = &guard;
     });
 
     // The archive itself reports a failure to the client.

@@ -39,17 +39,17 @@ const MACHINE_FILES: [&str; 10] = [
     "alerts.json",
 ];
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-const REST_MAX: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A volume fails if its node sends neither data nor heartbeats for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Rests before each item for as long as the previous one took. A backup at the lowest priority still delays writes
+/// Sleeps before each item for as long as the previous one took. A backup at the lowest priority still delays writes
 /// while it works.
-fn pace<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-    let mut resumed = Instant::now();
+fn throttle<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut resumed_at = Instant::now();
     items.inspect(move |_| {
-        std::thread::sleep(resumed.elapsed().min(REST_MAX));
-        resumed = Instant::now();
+        std::thread::sleep(resumed_at.elapsed().min(PAUSE_MAX));
+        resumed_at = Instant::now();
     })
 }
 
@@ -110,11 +110,11 @@ fn write_entries(
     let state = server.clone();
     wait(async move { folders::sync(&state).await })?.context("listing the folders of Compose projects")?;
 
-    let _blobs_stay = Handle::current().block_on(server.images.suspend_collection());
+    let _collection_guard = Handle::current().block_on(server.images.suspend_collection());
     let files = cluster_files(&dir)?;
     let store = server.store.clone();
     let chunks = wait(async move { store.export().await })??;
-    let chunks = futures_util::stream::iter(pace(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
+    let chunks = futures_util::stream::iter(throttle(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
     archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
 
     // The snapshot must not need a key that the archive lacks.
@@ -127,9 +127,9 @@ fn write_entries(
     let has_images = contents.images || run.is_some() && server.options.backup.incremental.images;
     let mut summary = summarize(server, has_images)?;
     for blob in skiff_backup::list_folder(&dir.join(BLOBS))?.iter().filter(|_| contents.images) {
-        let reading = || format!("reading {}", blob.location);
-        let file = std::fs::File::open(&blob.location).with_context(reading)?;
-        archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(reading)?;
+        let error_context = || format!("reading {}", blob.location);
+        let file = std::fs::File::open(&blob.location).with_context(error_context)?;
+        archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(error_context)?;
     }
 
     for volume in summary.wanted_data().filter(|_| contents.volumes) {
@@ -166,7 +166,11 @@ fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
             }
             if path.is_file() {
                 files.insert(name, std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?);
-            } else if (name == "manifests" && path.is_dir()) || (!folder.is_empty() && entry.file_type()?.is_dir()) {
+                continue;
+            }
+
+            let is_manifest_root = name == "manifests" && path.is_dir();
+            if is_manifest_root || (!folder.is_empty() && entry.file_type()?.is_dir()) {
                 folders.push(name + "/");
             }
         }
@@ -227,7 +231,7 @@ pub(super) async fn volumes(server: &ServerState) -> anyhow::Result<Vec<Volume>>
     Ok(server.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())
 }
 
-/// A node that fails costs only its volumes. An error is the archive's own.
+/// A node's failure affects only its volumes. An error means that the archive could not be written.
 fn copy_volume(
     server: &Arc<ServerState>,
     volume: &Volume,
@@ -255,7 +259,7 @@ fn copy_volume(
             budget.add_received(bytes.len());
         }
         last_chunk = Instant::now();
-        Some(chunk.unwrap_or_else(|late| Err(late.into())))
+        Some(chunk.unwrap_or_else(|elapsed| Err(elapsed.into())))
     }));
 
     let body = futures_util::StreamExt::take_until(body, Box::pin(budget.clone().exhausted()));
@@ -265,7 +269,8 @@ fn copy_volume(
     }
 
     // The agent ends the stream with its result.
-    Ok(match skiff_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {
+    let last_line = tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    Ok(match skiff_json::from_slice(last_line) {
         Ok(Ok(true)) => VolumeCopy::Consistent,
         Ok(Ok(false)) => VolumeCopy::WhileInUse,
         Ok(Err(reason)) => VolumeCopy::Failed(reason),

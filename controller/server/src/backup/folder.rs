@@ -21,12 +21,12 @@ pub(super) fn series(server: &ServerState, reason: &str) -> Series {
 
 /// `reason` starts the file's name. Each reason has its own retention count. Dropping the future stops the backup.
 pub(super) async fn save(server: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
-    let turn = TURN.lock().await;
+    let lock = TURN.lock().await;
     let abandoned = CancellationToken::new();
     let _guard = abandoned.clone().drop_guard();
 
     worker::in_background(move || {
-        let _guard = turn;
+        let _guard = lock;
         let saved = write(&server, &series(&server, reason), &abandoned);
 
         // Also after a failure, whose cause may be a full disk.
@@ -46,26 +46,26 @@ fn write(
 ) -> anyhow::Result<(PathBuf, Summary)> {
     let schedule = &server.options.backup;
     if !schedule.dir.is_dir() {
-        let creating = || format!("creating the backup folder {}", schedule.dir.display());
-        skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
+        let error_context = || format!("creating the backup folder {}", schedule.dir.display());
+        skiff_runtime::private::dir(&schedule.dir).with_context(error_context)?;
     }
     let name = unused_name(series, schedule);
     let path = schedule.dir.join(&name);
-    let new = NewFile::create(&schedule.dir, &server.options.name)?;
+    let new_file = NewFile::create(&schedule.dir, &server.options.name)?;
 
     // Objects alone are small, and are worth saving also on a node that has disk pressure.
     let is_large = schedule.contents.images || schedule.contents.volumes;
     let threshold =
-        schedule.disk_threshold.as_ref().filter(|_| is_large && new.is_on_disk_of(&server.options.data_dir));
+        schedule.disk_threshold.as_ref().filter(|_| is_large && new_file.is_on_disk_of(&server.options.data_dir));
     let mut output =
-        Digesting::new(BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new, threshold }));
+        Digesting::new(BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile { file: &new_file, threshold }));
     let run = Some(Run::new(server, &name, abandoned));
     let summary = encrypt(&mut output, &schedule.recipients, |output| {
         create::write(server, schedule.contents, run, abandoned, output)
     })?;
 
     let sha256 = output.finish()?;
-    new.finish_verified(&path, &sha256)?;
+    new_file.finish_verified(&path, &sha256)?;
     tracing::info!(file = %path.display(), "took a backup");
     expire(server, series, &name, &summary, sha256)?;
     Ok((path, summary))
@@ -100,10 +100,10 @@ fn expire(
     index.save(server)?;
 
     let files = list_folder(&schedule.dir)?;
-    for old in index.expired(server, series, &files, &index.folder, latest) {
-        std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
-        tracing::info!(backup = old.location, "deleted an expired backup");
-        index.folder.remove(old.name());
+    for expired in index.expired(server, series, &files, &index.folder, latest) {
+        std::fs::remove_file(&expired.location).with_context(|| format!("deleting {}", expired.location))?;
+        tracing::info!(backup = expired.location, "deleted an expired backup");
+        index.folder.remove(expired.name());
     }
     index.save(server)
 }

@@ -43,9 +43,9 @@ impl Marker {
 /// or an earlier restore reached, because it follows the clock at 100,000 a second, which is more than a store writes.
 pub fn next_revision(revision: Revision, now: Timestamp) -> Revision {
     const EPOCH_MICROSECONDS: i64 = 1_767_225_600_000_000;
-    let by_clock = u64::try_from((now.as_microsecond() - EPOCH_MICROSECONDS) / 10).unwrap_or(0);
+    let clock_revision = u64::try_from((now.as_microsecond() - EPOCH_MICROSECONDS) / 10).unwrap_or(0);
     // Otherwise the clock is wrong.
-    if by_clock > revision { by_clock } else { revision + 1_000_000_000 }
+    if clock_revision > revision { clock_revision } else { revision + 1_000_000_000 }
 }
 
 /// Makes a stopped server's data a cluster of one, and keeps a copy of the old store.
@@ -77,10 +77,10 @@ pub(crate) fn check_flags(options: &Options) -> anyhow::Result<()> {
     let Some(marker) = Marker::read(options) else { return Ok(()) };
     for (flag, value) in [("cluster-cidr", &options.cluster_cidr), ("service-cidr", &options.service_cidr)] {
         let Some(stored) = marker.flags.get(flag).and_then(|values| values.first()) else { continue };
-        let old = Cidr::list(stored).unwrap_or_default();
-        let new = Cidr::list(value).unwrap_or_default();
+        let stored_ranges = Cidr::list(stored).unwrap_or_default();
+        let flag_ranges = Cidr::list(value).unwrap_or_default();
         ensure!(
-            new.starts_with(&old),
+            flag_ranges.starts_with(&stored_ranges),
             "the restored cluster has --{flag} {stored}, not {value}; start the server with that value"
         );
     }

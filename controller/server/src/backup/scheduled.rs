@@ -52,21 +52,21 @@ struct Attempts {
 
 impl Attempts {
     async fn save(&mut self, server: &Arc<ServerState>) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let saved = folder::save(server.clone(), SCHEDULED).await;
         self.is_repaired = false;
         self.awaited_nodes.clear();
 
         match saved {
-            Ok((_, summary)) => self.note(server, &summary),
+            Ok((_, summary)) => self.record_summary(server, &summary),
             Err(error) => {
                 self.save_error = Some(format!("{error:#}"));
-                self.retry_delay = begun.elapsed() * BACKUP_BACKOFF;
+                self.retry_delay = started_at.elapsed() * BACKUP_BACKOFF;
             }
         }
     }
 
-    fn note(&mut self, server: &ServerState, summary: &Summary) {
+    fn record_summary(&mut self, server: &ServerState, summary: &Summary) {
         let failed = summary.data().filter(|volume| matches!(volume.copy, VolumeCopy::Failed(_)));
         let nodes = failed.filter(|volume| !volume.is_replicated()).map(|volume| volume.node.clone());
 
@@ -78,18 +78,18 @@ impl Attempts {
     }
 
     async fn upload(&mut self, server: &Arc<ServerState>) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let uploaded = async { upload::run(server, SCHEDULED).await.and(upload::run(server, MANUAL).await) }.await;
 
         let had_failed = self.upload_error.is_some();
         self.upload_error = uploaded.err().map(|error| format!("{error:#}"));
         self.is_uploaded = self.upload_error.is_none();
         self.is_repaired |= had_failed && self.is_uploaded && !server.backups.borrow().failed_copies.is_empty();
-        self.retry_delay = self.retry_delay.max(begun.elapsed() * UPLOAD_BACKOFF);
+        self.retry_delay = self.retry_delay.max(started_at.elapsed() * UPLOAD_BACKOFF);
     }
 
     /// Its failed copies are a problem until a later backup has them, so it permits one more catch-up.
-    fn note_manual_backup(&mut self) {
+    fn record_manual_backup(&mut self) {
         self.is_uploaded = false;
         self.is_repaired = false;
         self.catch_ups = self.catch_ups.min(CATCH_UPS_MAX - 1);
@@ -99,37 +99,37 @@ impl Attempts {
         self.save_error.clone().or_else(|| self.upload_error.clone())
     }
 
-    fn wants_catch_up(&self) -> bool {
+    fn should_catch_up(&self) -> bool {
         self.is_repaired && self.catch_ups < CATCH_UPS_MAX
     }
 
-    /// The time until the next round. `left` is that until the next backup is due.
-    fn delay(&self, left: SignedDuration) -> Duration {
-        let left = Duration::try_from(left).unwrap_or_default();
+    /// The time until the next round. `until_due` is the time until the next backup is due.
+    fn delay(&self, until_due: SignedDuration) -> Duration {
+        let until_due = Duration::try_from(until_due).unwrap_or_default();
         let retry = self.retry_delay.clamp(RETRY_DELAY, POLL_INTERVAL);
         match () {
-            () if self.wants_catch_up() => Duration::ZERO,
+            () if self.should_catch_up() => Duration::ZERO,
             () if self.save_error.is_some() => retry,
-            () if self.upload_error.is_some() => retry.min(left),
-            () if !self.awaited_nodes.is_empty() => RETRY_DELAY.min(left),
-            () => POLL_INTERVAL.min(left),
+            () if self.upload_error.is_some() => retry.min(until_due),
+            () if !self.awaited_nodes.is_empty() => RETRY_DELAY.min(until_due),
+            () => POLL_INTERVAL.min(until_due),
         }
     }
 }
 
 async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
     let mut clock = ClockSteps::subscribe();
-    let mut started = Timestamp::now();
+    let mut started_at = Timestamp::now();
     let mut attempts = Attempts::default();
-    let mut next = update_status(server, started, interval, &attempts).await;
+    let mut next = update_status(server, started_at, interval, &attempts).await;
 
     loop {
         attempts.retry_delay = Duration::ZERO;
-        let returned = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(server, node)).count();
-        attempts.is_repaired |= returned > 0;
+        let recovered_nodes = attempts.awaited_nodes.extract_if(.., |node| data::is_node_up(server, node)).count();
+        attempts.is_repaired |= recovered_nodes > 0;
 
         let is_due = next <= Timestamp::now();
-        if is_due || attempts.wants_catch_up() || attempts.save_error.is_some() {
+        if is_due || attempts.should_catch_up() || attempts.save_error.is_some() {
             attempts.catch_ups = if is_due { 0 } else { attempts.catch_ups + 1 };
             attempts.save(server).await;
         }
@@ -138,13 +138,13 @@ async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
         }
 
         tasks::report(attempts.error().map_or(Ok(()), Err));
-        next = update_status(server, started, interval, &attempts).await;
+        next = update_status(server, started_at, interval, &attempts).await;
 
         let delay = attempts.delay(next.duration_since(Timestamp::now())).min(interval.unsigned_abs());
         tokio::select! {
             () = tokio::time::sleep(delay) => {}
-            () = UPLOAD_DUE.notified() => attempts.note_manual_backup(),
-            _ = clock.stepped() => started = Timestamp::now(),
+            () = UPLOAD_DUE.notified() => attempts.record_manual_backup(),
+            _ = clock.stepped() => started_at = Timestamp::now(),
         }
     }
 }
@@ -152,39 +152,41 @@ async fn follow_schedule(server: &Arc<ServerState>, interval: SignedDuration) {
 /// Publishes the status if it has changed, and returns when the next backup is due.
 async fn update_status(
     server: &Arc<ServerState>,
-    started: Timestamp,
+    started_at: Timestamp,
     interval: SignedDuration,
     attempts: &Attempts,
 ) -> Timestamp {
     status::refresh(server).await;
-    let old = server.backups.borrow().clone();
+    let old_status = server.backups.borrow().clone();
     let now = Timestamp::now();
-    let started = started.min(now);
+    let started_at = started_at.min(now);
 
-    let times = folder::series(server, SCHEDULED).select(&old.files).into_iter().map(|(created, _)| created);
+    let times = folder::series(server, SCHEDULED).select(&old_status.files).into_iter().map(|(created, _)| created);
     // A backup from the future means that the clock was set back.
     let last = times.filter(|created| *created <= now).max();
-    let (next, deadline) = skiff_backup::next_and_deadline(last, started, interval);
+    let (next, deadline) = skiff_backup::next_and_deadline(last, started_at, interval);
 
     let error = attempts.error().or_else(|| attempts.incomplete.clone());
     let failure = attempts.error().or_else(|| attempts.missing_images.clone());
     // An error's text has the time that its request took, and each change is a write to the store.
-    let is_same_fault = old.last == last && old.failure.is_some() == failure.is_some();
-    let is_recent =
-        old.failure.as_ref().is_some_and(|old| now.duration_since(old.latest).unsigned_abs() < POLL_INTERVAL);
-    let is_news = old.error.is_none() || old.last != last;
+    let is_same_fault = old_status.last == last && old_status.failure.is_some() == failure.is_some();
+    let is_recent = old_status
+        .failure
+        .as_ref()
+        .is_some_and(|failure| now.duration_since(failure.latest).unsigned_abs() < POLL_INTERVAL);
+    let is_new_error = old_status.error.is_none() || old_status.last != last;
 
     status::modify(server, |status| {
         status.last = last;
         status.deadline = Some(deadline);
         if !(is_same_fault && is_recent) {
-            status.failure = failure.map(|message| Failure::after(old.failure.as_ref(), now, message));
+            status.failure = failure.map(|message| Failure::after(old_status.failure.as_ref(), now, message));
             status.error = error;
         }
     });
 
-    let new = server.backups.borrow().clone();
-    if let Some(problem) = new.problem(now).filter(|_| new.error.is_some() && is_news) {
+    let new_status = server.backups.borrow().clone();
+    if let Some(problem) = new_status.problem(now).filter(|_| new_status.error.is_some() && is_new_error) {
         event::warn(server, "BackupFailed", &problem).await;
     }
     next
@@ -192,11 +194,12 @@ async fn update_status(
 
 /// Reports each missed deadline once. It runs beside the backups, which may hang.
 async fn report_overdue(server: &ServerState) {
-    let mut reported = None;
+    let mut reported_deadline = None;
     loop {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let status = server.backups.borrow().clone();
-        if status.is_overdue(Timestamp::now()) && std::mem::replace(&mut reported, status.deadline) != status.deadline {
+        if status.is_overdue(Timestamp::now()) && reported_deadline != status.deadline {
+            reported_deadline = status.deadline;
             let message = format!("the scheduled backup of server {} is overdue; see `skiff status`", status.server);
             event::warn(server, "BackupOverdue", &message).await;
         }
@@ -210,12 +213,12 @@ mod tests {
     #[test]
     fn a_repair_after_a_manual_backup_is_caught_up_with_despite_the_limit() {
         let mut attempts = Attempts { is_repaired: true, catch_ups: CATCH_UPS_MAX, ..Attempts::default() };
-        assert!(!attempts.wants_catch_up());
+        assert!(!attempts.should_catch_up());
 
-        attempts.note_manual_backup();
-        assert!(!attempts.wants_catch_up(), "the manual backup was the attempt after the earlier repair");
+        attempts.record_manual_backup();
+        assert!(!attempts.should_catch_up(), "the manual backup was the attempt after the earlier repair");
 
         attempts.is_repaired = true;
-        assert!(attempts.wants_catch_up());
+        assert!(attempts.should_catch_up());
     }
 }

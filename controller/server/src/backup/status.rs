@@ -34,9 +34,9 @@ pub(super) fn modify(server: &ServerState, change: impl FnOnce(&mut ServerStatus
 
 /// Brings the status up to date with the backup folder and the index.
 pub(super) async fn refresh(server: &Arc<ServerState>) {
-    let turn = REFRESHING.lock().await;
+    let lock = REFRESHING.lock().await;
     let refreshed = on_disk(server, move |server| {
-        let _guard = turn;
+        let _guard = lock;
         read_folder(server)
     });
     if let Err(error) = refreshed.await {
@@ -69,8 +69,8 @@ fn read_folder(server: &ServerState) -> anyhow::Result<()> {
 
     let mut copies = Copies::default();
     for (inventory, copy) in in_folder.chain(in_bucket) {
-        let good = inventory.volumes().filter(|(_, is_consistent)| *is_consistent);
-        for (volume, _) in good {
+        let consistent = inventory.volumes().filter(|(_, is_consistent)| *is_consistent);
+        for (volume, _) in consistent {
             copies.add(volume, copy.clone());
         }
     }
@@ -113,8 +113,8 @@ pub(super) async fn publish(server: &ServerState) -> anyhow::Result<()> {
 
 async fn read_exports(server: &ServerState) -> anyhow::Result<Copies> {
     let request = RangeRequest { range: KeyRange::key(EXPORTS_KEY), serializable: true, ..Default::default() };
-    let found = server.store.range(request).await?;
-    Ok(found.kvs.first().map(|record| skiff_json::from_slice(&record.value)).transpose()?.unwrap_or_default())
+    let response = server.store.range(request).await?;
+    Ok(response.kvs.first().map(|record| skiff_json::from_slice(&record.value)).transpose()?.unwrap_or_default())
 }
 
 /// Notes the copies in a file that a client has written, and forgets those of data that is gone.
@@ -133,14 +133,14 @@ pub(super) async fn note_export(server: &ServerState, export: Export) -> anyhow:
 /// Reads only this server's memory, so that it is cheap, and works without a quorum and with a hung backup folder.
 pub(crate) async fn of_cluster(server: &ServerState) -> anyhow::Result<ClusterStatus> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
-    let found = server.store.range(request).await?;
+    let response = server.store.range(request).await?;
     let exports = read_exports(server).await?;
     let data: Vec<DataItem> = data::list(server).await?.into_iter().map(|(item, _)| item).collect();
     let now = Timestamp::now();
 
     let grace = START_GRACE.checked_sub(STARTED.elapsed());
     let published = |id: u64| {
-        let record = found.kvs.iter().find(|record| record.key == format!("{KEYS}{id:x}"))?;
+        let record = response.kvs.iter().find(|record| record.key == format!("{KEYS}{id:x}"))?;
         let status: ServerStatus = skiff_json::from_slice(&record.value).ok()?;
         let deadline = status.deadline.map(|deadline| grace.map_or(deadline, |grace| deadline.max(now + grace)));
         Some(ServerStatus { deadline, ..status })

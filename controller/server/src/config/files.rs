@@ -106,15 +106,15 @@ impl ServerFiles {
     /// Atomically and durably writes a file that only root can read.
     pub fn write_secret(&self, name: &str, content: &str) -> anyhow::Result<()> {
         let path = self.dir.join(name);
-        let unfinished = self.dir.join(format!(".{name}.tmp"));
+        let temp_path = self.dir.join(format!(".{name}.tmp"));
 
         let _guard = self.writing.lock();
         let write = || -> std::io::Result<()> {
             let mut file =
-                std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+                std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
             file.write_all(content.as_bytes())?;
             file.sync_all()?;
-            std::fs::rename(&unfinished, &path)?;
+            std::fs::rename(&temp_path, &path)?;
             // Sync the directory too, or a crash could restore the old file after others have acted on the new one.
             std::fs::File::open(&self.dir)?.sync_all()
         };
@@ -210,9 +210,9 @@ impl ServerFiles {
     /// Replaces the stored CA bundle and key. Hashes of removed CAs are recorded, because tokens may still pin them.
     pub fn replace_ca(&self, pair: &CertPair) -> anyhow::Result<()> {
         let mut former = self.former_hashes()?;
-        let now = hashes(&pair.certificate)?;
+        let new_hashes = hashes(&pair.certificate)?;
         let retired: Vec<_> =
-            hashes(&self.ca()?.certificate)?.into_iter().filter(|ca_hash| !now.contains(ca_hash)).collect();
+            hashes(&self.ca()?.certificate)?.into_iter().filter(|ca_hash| !new_hashes.contains(ca_hash)).collect();
         former.extend(retired.into_iter().filter(|ca_hash| !former.contains(ca_hash)).collect::<Vec<_>>());
         self.write_secret(FORMER_CA_FILE, &former.join("\n"))?;
 
@@ -235,7 +235,7 @@ impl ServerFiles {
 
     /// Whether this hash belongs to a current or former cluster CA.
     pub fn is_known_ca(&self, hash: &str) -> anyhow::Result<bool> {
-        Ok(hashes(&self.ca()?.certificate)?.iter().chain(&self.former_hashes()?).any(|known| known == hash))
+        Ok(hashes(&self.ca()?.certificate)?.iter().chain(&self.former_hashes()?).any(|ca_hash| ca_hash == hash))
     }
 
     /// Returns the peer addresses from when this server joined, or `None` for the bootstrap server.

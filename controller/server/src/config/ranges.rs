@@ -31,8 +31,8 @@ impl ClusterCidrs {
             services[0]
         );
 
-        for (at, range) in pods.iter().enumerate() {
-            if let Some(other) = pods[..at].iter().chain(&services).find(|other| other.overlaps(range)) {
+        for (index, range) in pods.iter().enumerate() {
+            if let Some(other) = pods[..index].iter().chain(&services).find(|other| other.overlaps(range)) {
                 anyhow::bail!(
                     "the ranges {range} and {other} overlap: use disjoint --cluster-cidr and --service-cidr ranges"
                 );

@@ -47,7 +47,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq)]
 enum CsrAction {
     Nothing,
-    Sign { request: String, usages: Vec<String>, life: SignedDuration },
+    Sign { request: String, usages: Vec<String>, lifetime: SignedDuration },
     Reject(String),
     Delete,
 }
@@ -57,14 +57,14 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     let user = UserInfo::service_account("kube-system", "certificate-controller", "");
     let client = leading.api.client(user).with_manager("kube-controller-manager").fenced(leading.term);
     let mut changes = leading.changes.subscribe();
-    let everything = || {
+    let all_requests = || {
         let view = leading.view.read();
         let requests = view
             .identities_in("")
             .filter(|identity| identity.resource.plural == PLURAL && identity.resource.group == GROUP);
         requests.map(|identity| Key::clone(&identity.key)).collect::<BTreeSet<_>>()
     };
-    let mut due = everything();
+    let mut due = all_requests();
     let mut resync_at = Instant::now() + RESYNC_INTERVAL;
 
     loop {
@@ -88,11 +88,11 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
                     let requests = update.iter().filter(|change| change.resource.plural == PLURAL && !change.gone);
                     due = requests.map(|change| change.key.clone()).collect();
                 }
-                Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => due = everything(),
+                Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => due = all_requests(),
                 Err(RecvError::Closed) => return Ok(()),
             },
             () = tokio::time::sleep_until(resync_at) => {
-                due = everything();
+                due = all_requests();
                 resync_at = Instant::now() + RESYNC_INTERVAL;
             }
         }
@@ -110,8 +110,8 @@ async fn reconcile(client: &Client, cluster_ca: &ClusterCa, name: &str, key_of: 
         CsrAction::Nothing => return Ok(()),
         CsrAction::Delete => return client.delete(&kind, "", name, &DeleteOptions::default()).await.map(drop),
         CsrAction::Reject(reason) => Err(reason),
-        CsrAction::Sign { request, usages, life } => {
-            cluster_ca.ca().sign_csr(&request, &usages, life).map_err(|error| error.to_string())
+        CsrAction::Sign { request, usages, lifetime } => {
+            cluster_ca.ca().sign_csr(&request, &usages, lifetime).map_err(|error| error.to_string())
         }
     };
 
@@ -156,30 +156,31 @@ fn next(object: &Value, now: Timestamp, key_of: KeyOf<'_>) -> CsrAction {
         (Ok(requester), CLIENTS) => validate_client(&requester, &usages),
         (Ok(requester), KUBELETS) => validate_node(&requester, &usages).or_else(|| {
             let node = requester.name.strip_prefix(NODE).unwrap_or_default();
-            let is_its_own = key_of(node).is_some_and(|key| skiff_identity::request_key_hash(&request).ok() == Some(key));
-            (!is_its_own).then(|| {
+            let is_node_key =
+                key_of(node).is_some_and(|key| skiff_identity::request_key_hash(&request).ok() == Some(key));
+            (!is_node_key).then(|| {
                 format!("the cluster has no node {node:?} with this key, and a CSR cannot add a node: join it with a token (skiff token create)")
             })
         }),
         (Ok(requester), _) => validate_serving(&requester, &usages),
     };
 
-    let life = meta::i64_at(object, &["spec", "expirationSeconds"]).map_or(MAX_LIFETIME, SignedDuration::from_secs);
+    let lifetime = meta::i64_at(object, &["spec", "expirationSeconds"]).map_or(MAX_LIFETIME, SignedDuration::from_secs);
     match rejection {
         Some(reason) => CsrAction::Reject(reason),
-        None => CsrAction::Sign { request, usages, life: life.min(MAX_LIFETIME) },
+        None => CsrAction::Sign { request, usages, lifetime: lifetime.min(MAX_LIFETIME) },
     }
 }
 
-/// Whether `usages` includes `needed` and otherwise only the permitted companions.
-fn are_for(usages: &[String], needed: &str) -> bool {
+/// Whether `usages` includes `required` and otherwise only the permitted companions.
+fn are_valid_usages(usages: &[String], required: &str) -> bool {
     let is_allowed_usage =
-        |usage: &String| usage == needed || usage == "digital signature" || usage == "key encipherment";
-    usages.iter().any(|usage| usage == needed) && usages.iter().all(is_allowed_usage)
+        |usage: &String| usage == required || usage == "digital signature" || usage == "key encipherment";
+    usages.iter().any(|usage| usage == required) && usages.iter().all(is_allowed_usage)
 }
 
 fn validate_client(requester: &CsrSubject, usages: &[String]) -> Option<String> {
-    if !are_for(usages, "client auth") {
+    if !are_valid_usages(usages, "client auth") {
         return Some(
             "usages did not match [client auth], with digital signature and key encipherment allowed beside it".into(),
         );
@@ -191,16 +192,16 @@ fn validate_client(requester: &CsrSubject, usages: &[String]) -> Option<String> 
     reserved.map(|reserved| format!("the organization {reserved:?} cannot be requested"))
 }
 
-fn is_of_node(requester: &CsrSubject) -> bool {
+fn is_node_subject(requester: &CsrSubject) -> bool {
     requester.organizations == ["system:nodes"] && requester.name.starts_with(NODE)
 }
 
 fn validate_node(requester: &CsrSubject, usages: &[String]) -> Option<String> {
     let reason = match () {
-        () if !are_for(usages, "client auth") => {
+        () if !are_valid_usages(usages, "client auth") => {
             "usages did not match [client auth], with digital signature and key encipherment allowed beside it"
         }
-        () if !is_of_node(requester) => NO_NODE,
+        () if !is_node_subject(requester) => NO_NODE,
         () if requester.has_alt_names => "subjectAltNames are not allowed",
         () => return None,
     };
@@ -209,10 +210,10 @@ fn validate_node(requester: &CsrSubject, usages: &[String]) -> Option<String> {
 
 fn validate_serving(requester: &CsrSubject, usages: &[String]) -> Option<String> {
     let reason = match () {
-        () if !are_for(usages, "server auth") => {
+        () if !are_valid_usages(usages, "server auth") => {
             "usages did not match [server auth], with digital signature and key encipherment allowed beside it"
         }
-        () if !is_of_node(requester) => NO_NODE,
+        () if !is_node_subject(requester) => NO_NODE,
         () if !requester.has_alt_names => "DNS or IP subjectAltName is required",
         () => return None,
     };
@@ -251,7 +252,7 @@ mod tests {
         let key_of = |node: &str| key.clone().filter(|_| node == "n");
         let check = |what: &str, object: Value, expect: &str| {
             let found = match next(&object, now, &key_of) {
-                CsrAction::Sign { life, .. } => format!("signed for {} s", life.as_secs()),
+                CsrAction::Sign { lifetime: life, .. } => format!("signed for {} s", life.as_secs()),
                 CsrAction::Reject(reason) => reason,
                 other => format!("{other:?}"),
             };

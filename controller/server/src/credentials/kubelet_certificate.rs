@@ -34,7 +34,7 @@ fn without_port(text: &str) -> String {
 }
 
 impl Reserved {
-    fn has(&self, host: &str) -> bool {
+    fn contains_host(&self, host: &str) -> bool {
         let is_match = |reserved: String| match reserved.strip_prefix("*.") {
             Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
             None => reserved == host,
@@ -45,11 +45,14 @@ impl Reserved {
     fn subject(&self, node: &str, addresses: &[String]) -> Subject {
         let is_reserved = matches!(node, "localhost" | "kubernetes" | "kubernetes.default" | SERVER_NAME)
             || [".svc", ".cluster.local"].iter().any(|domain| node.ends_with(domain))
-            || self.has(node);
+            || self.contains_host(node);
 
         let is_free = |address: &IpAddr| {
             let is_service = self.services.iter().any(|range| range.contains(*address));
-            !is_service && !address.is_loopback() && !address.is_unspecified() && !self.has(&address.to_string())
+            !is_service
+                && !address.is_loopback()
+                && !address.is_unspecified()
+                && !self.contains_host(&address.to_string())
         };
 
         // One address per IP family.

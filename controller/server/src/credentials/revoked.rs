@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 
 /// Polling interval for removed servers.
-const PERIOD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Increments [`ServerState::revocations`] on each such change.
 pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
     let mut changes = server.changes.subscribe();
     let mut bundles = server.cluster_ca.bundles();
     let members = || server.store.members().into_iter().map(|member| member.id).collect::<Vec<_>>();
-    let mut known = members();
+    let mut last_members = members();
 
     loop {
         let should_refresh = tokio::select! {
@@ -28,9 +28,11 @@ pub async fn watch_revocations(server: Arc<ServerState>) -> TaskResult {
                 Err(broadcast::error::RecvError::Closed) => return Ok(()),
             },
             changed = bundles.changed() => changed.map(|()| true)?,
-            () = skiff_daemon::polling::next_round(PERIOD) => {
-                let now = members();
-                std::mem::replace(&mut known, now) != known
+            () = skiff_daemon::polling::next_round(POLL_INTERVAL) => {
+                let current_members = members();
+                let has_changed = current_members != last_members;
+                last_members = current_members;
+                has_changed
             }
         };
         if should_refresh {

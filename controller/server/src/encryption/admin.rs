@@ -84,8 +84,13 @@ async fn read(server: &ServerState) -> Result<KeyRecords, Status> {
 async fn report(server: &ServerState) -> Result<EncryptionStatus, Status> {
     let records = read(server).await?;
     let server_status = |member: skiff_store::Member| {
-        let held = records.servers.get(&member.id).cloned().unwrap_or_default();
-        ServerKeyStatus { name: member.name, keys: held.keys, seals_with: held.seals_with, prefixes: held.prefixes }
+        let key_record = records.servers.get(&member.id).cloned().unwrap_or_default();
+        ServerKeyStatus {
+            name: member.name,
+            keys: key_record.keys,
+            seals_with: key_record.seals_with,
+            prefixes: key_record.prefixes,
+        }
     };
     let servers: Vec<_> = server.store.members().into_iter().map(server_status).collect();
 
@@ -124,8 +129,8 @@ async fn rotate(server: &ServerState) -> Result<(), Status> {
     // Persist the key before announcing it.
     server.key_manager.change(|keys| keys.add(key)).map_err(Status::internal_error)?;
     // Write this server's record with the plan, or the new key would count as lost.
-    let held = super::held(server, &records).map_err(Status::internal_error)?;
-    write(server, &next, &records, Some(held)).await
+    let key_record = super::key_record_put(server, &records).map_err(Status::internal_error)?;
+    write(server, &next, &records, Some(key_record)).await
 }
 
 async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
@@ -135,7 +140,7 @@ async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
         let message = format!("the key {id} is in use; rotate it first (`skiff secrets-encrypt rotate`)");
         return Err(Status::failure(409, "Conflict", message));
     }
-    if !records.servers.values().any(|held| held.keys.contains(&id)) {
+    if !records.servers.values().any(|key_record| key_record.keys.contains(&id)) {
         return Err(Status::failure(404, "NotFound", format!("no server has a key {id}")));
     }
 
@@ -160,7 +165,7 @@ async fn forget(server: &ServerState, id: KeyId) -> Result<(), Status> {
 /// Deletes values that no server can decrypt.
 async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Status> {
     let records = read(server).await?;
-    let is_held = records.servers.values().any(|held| held.keys.contains(&id));
+    let is_held = records.servers.values().any(|key_record| key_record.keys.contains(&id));
     if is_held && !server.key_manager.ring.keys().contains(id) {
         let message = format!("another server has the key {id}, and this one is about to receive it; try again");
         return Err(Status::failure(409, "Conflict", message));
@@ -173,12 +178,12 @@ async fn drop_undecryptable(server: &ServerState, id: KeyId) -> Result<(), Statu
     }
 }
 
-async fn write(server: &ServerState, plan: &KeyPlan, records: &KeyRecords, also: Option<Op>) -> Result<(), Status> {
+async fn write(server: &ServerState, plan: &KeyPlan, records: &KeyRecords, extra_op: Option<Op>) -> Result<(), Status> {
     let mut txn = plan_txn(plan, records, None).map_err(Status::internal_error)?;
-    txn.success.extend(also);
+    txn.success.extend(extra_op);
 
-    let done = server.store.txn(txn).await.map_err(store_status)?;
-    if !done.succeeded {
+    let response = server.store.txn(txn).await.map_err(store_status)?;
+    if !response.succeeded {
         return Err(Status::failure(
             409,
             "Conflict",

@@ -58,7 +58,9 @@ pub enum KeyAction {
 
 /// Returns the next action, or `None` if there is nothing to do.
 pub fn next(input: &KeySyncInput<'_>) -> Option<KeyAction> {
-    local_action(input).or_else(|| give(input)).or_else(|| if input.leads { lead(input) } else { None })
+    local_action(input)
+        .or_else(|| send_key_action(input))
+        .or_else(|| if input.leads { leader_action(input) } else { None })
 }
 
 /// Whether this server's keys satisfy the plan, which it needs before it may encrypt. Once a key is in use, nothing is
@@ -96,56 +98,59 @@ fn local_action(input: &KeySyncInput<'_>) -> Option<KeyAction> {
     }
 
     let request_key = input.request_key.filter(|_| !missing_keys.is_empty()).map(<[u8]>::to_vec);
-    let held = ServerKeyRecord::of(keys, input.prefixes, request_key);
-    if records.servers.get(&me) != Some(&held) {
-        return Some(KeyAction::Report(held));
+    let key_record = ServerKeyRecord::of(keys, input.prefixes, request_key);
+    if records.servers.get(&me) != Some(&key_record) {
+        return Some(KeyAction::Report(key_record));
     }
 
     let responses = records.given.iter().filter(|((member, _), _)| *member == me);
-    let mut stale = responses.filter(|(_, response)| Some(&response.to) != held.asks.as_ref());
+    let mut stale = responses.filter(|(_, response)| Some(&response.to) != key_record.asks.as_ref());
     stale.next().map(|((_, id), _)| KeyAction::Drop(*id))
 }
 
 /// Returns the keys missing from `held_keys`, out of the plan's key and those that other servers have.
 fn missing_keys(input: &KeySyncInput<'_>, held_keys: Vec<KeyId>) -> Vec<KeyId> {
     let records = input.records;
-    let known = records.servers.values().flat_map(|held| held.keys.iter().copied());
-    let wanted = known.chain(records.plan.iter().map(|plan| plan.key));
+    let server_keys = records.servers.values().flat_map(|key_record| key_record.keys.iter().copied());
+    let needed = server_keys.chain(records.plan.iter().map(|plan| plan.key));
     let is_forgotten = |id: &KeyId| records.plan.as_ref().is_some_and(|plan| plan.forgotten.contains(id));
-    let mut wanted: Vec<_> = wanted.filter(|id| !held_keys.contains(id) && !is_forgotten(id)).collect();
-    wanted.sort();
-    wanted.dedup();
-    wanted
+    let mut needed: Vec<_> = needed.filter(|id| !held_keys.contains(id) && !is_forgotten(id)).collect();
+    needed.sort();
+    needed.dedup();
+    needed
 }
 
 /// Sends a requested key if this server is the lowest-numbered member that has it.
-fn give(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+fn send_key_action(input: &KeySyncInput<'_>) -> Option<KeyAction> {
     let KeySyncInput { me, members, records, keys, .. } = *input;
     for member in members.iter().filter(|member| **member != me) {
-        let Some(held) = records.servers.get(member) else { continue };
-        let Some(to) = &held.asks else { continue };
-        let Some(id) = missing_keys(input, held.keys.clone()).into_iter().find(|id| giver(input, *id).is_some()) else {
+        let Some(key_record) = records.servers.get(member) else { continue };
+        let Some(to) = &key_record.asks else { continue };
+        let Some(id) =
+            missing_keys(input, key_record.keys.clone()).into_iter().find(|id| key_sender(input, *id).is_some())
+        else {
             continue;
         };
         let has_response = records.given.get(&(*member, id)).is_some_and(|response| response.to == *to);
-        if !has_response && keys.contains(id) && giver(input, id) == Some(me) {
+        if !has_response && keys.contains(id) && key_sender(input, id) == Some(me) {
             return Some(KeyAction::Give { id, member: *member, to: to.clone() });
         }
     }
     None
 }
 
-fn giver(input: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
-    let holds_key = |member: &&MemberId| input.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
+fn key_sender(input: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
+    let holds_key =
+        |member: &&MemberId| input.records.servers.get(member).is_some_and(|key_record| key_record.keys.contains(&id));
     input.members.iter().filter(holds_key).min().copied()
 }
 
 /// Returns the leader's cluster-wide action.
-fn lead(input: &KeySyncInput<'_>) -> Option<KeyAction> {
+fn leader_action(input: &KeySyncInput<'_>) -> Option<KeyAction> {
     let KeySyncInput { members, records, keys, .. } = *input;
-    let gone = records.servers.keys().chain(records.given.keys().map(|(member, _)| member));
-    if let Some(gone) = gone.into_iter().find(|member| !members.contains(member)) {
-        return Some(KeyAction::Clear(*gone));
+    let mut recorded = records.servers.keys().chain(records.given.keys().map(|(member, _)| member));
+    if let Some(removed) = recorded.find(|member| !members.contains(member)) {
+        return Some(KeyAction::Clear(*removed));
     }
 
     let Some(plan) = &records.plan else {
@@ -158,7 +163,7 @@ fn lead(input: &KeySyncInput<'_>) -> Option<KeyAction> {
     };
 
     let have_all_reported = members.iter().all(|member| records.servers.contains_key(member));
-    let is_lost = have_all_reported && giver(input, plan.key).is_none() && !keys.contains(plan.key);
+    let is_lost = have_all_reported && key_sender(input, plan.key).is_none() && !keys.contains(plan.key);
     if is_lost {
         return Some(KeyAction::Replace(plan.clone()));
     }
@@ -167,13 +172,13 @@ fn lead(input: &KeySyncInput<'_>) -> Option<KeyAction> {
         members.iter().all(|member| records.servers.get(member).is_some_and(predicate))
     };
     if !plan.in_use {
-        let everywhere = all_servers(&|held| held.keys.contains(&plan.key));
-        return everywhere.then(|| KeyAction::Plan(KeyPlan { in_use: true, ..plan.clone() }));
+        let is_on_all_servers = all_servers(&|key_record| key_record.keys.contains(&plan.key));
+        return is_on_all_servers.then(|| KeyAction::Plan(KeyPlan { in_use: true, ..plan.clone() }));
     }
 
     // No server writes with another key under this plan. One that joined with older keys or was down shows as
     // incomplete.
-    if !all_servers(&|held| held.seals_with == Some(plan.key)) {
+    if !all_servers(&|key_record| key_record.seals_with == Some(plan.key)) {
         return None;
     }
 

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval for membership changes.
-const PERIOD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs for the life of the process.
 pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
@@ -45,7 +45,7 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
 
             let changed = async {
                 loop {
-                    skiff_daemon::polling::next_round(PERIOD).await;
+                    skiff_daemon::polling::next_round(POLL_INTERVAL).await;
                     if task.members() != members || settled.is_none() {
                         return;
                     }
@@ -53,7 +53,7 @@ pub(crate) async fn run(server: Arc<ServerState>) -> TaskResult {
             };
             tokio::select! {
                 batch = watcher.next() => if batch.is_err() { break },
-                moved = leadership.changed() => moved?,
+                result = leadership.changed() => result?,
                 () = changed => {}
             }
         }
@@ -97,7 +97,11 @@ impl KeySyncTask {
         };
 
         let follows = decide::follows(records.plan.as_ref(), &keys).then_some(records.plan_revision);
-        server.key_manager.follows.send_if_modified(|now| std::mem::replace(now, follows) != follows);
+        server.key_manager.follows.send_if_modified(|current| {
+            let has_changed = *current != follows;
+            *current = follows;
+            has_changed
+        });
 
         let Some(action) = decide::next(&input) else { return Ok(false) };
         self.act(action, &records, leadership.term).await?;
@@ -130,9 +134,9 @@ impl KeySyncTask {
                 manager.change(|keys| keys.remove(id))?;
                 tracing::info!(%id, "this server has deleted the key");
             }
-            KeyAction::Report(held) => {
-                let is_requesting = held.asks.is_some();
-                self.write(Txn::of(Op::put(key_records::server_key(me), skiff_json::to_vec(&held)?))).await?;
+            KeyAction::Report(key_record) => {
+                let is_requesting = key_record.asks.is_some();
+                self.write(Txn::of(Op::put(key_records::server_key(me), skiff_json::to_vec(&key_record)?))).await?;
                 if !is_requesting {
                     self.request = None;
                 }
@@ -166,11 +170,11 @@ impl KeySyncTask {
     }
 
     async fn replace(&self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
-        let lost = plan.key;
+        let lost_key = plan.key;
         let sealed = rewrite::count(&self.server.store, &[]).await?.sealed;
-        if let Some(count) = sealed.get(&lost) {
+        if let Some(count) = sealed.get(&lost_key) {
             anyhow::bail!(
-                "no server has the key {lost}, with which {count} objects are encrypted; restore it from a backup into server/sealing.keys of a server and restart that server, or delete the objects (skiff secrets-encrypt drop {lost})"
+                "no server has the key {lost_key}, with which {count} objects are encrypted; restore it from a backup into server/sealing.keys of a server and restart that server, or delete the objects (skiff secrets-encrypt drop {lost_key})"
             );
         }
 
@@ -178,12 +182,12 @@ impl KeySyncTask {
         let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan };
         self.server.key_manager.change(|keys| keys.add(key))?;
         tracing::warn!(
-            "no server has the key {lost}, and nothing is encrypted with it; the key {} replaces it",
+            "no server has the key {lost_key}, and nothing is encrypted with it; the key {} replaces it",
             next.key
         );
 
         let mut txn = plan_txn(&next, records, Some(term))?;
-        txn.success.push(held(&self.server, records)?);
+        txn.success.push(key_record_put(&self.server, records)?);
         self.write(txn).await
     }
 
@@ -207,18 +211,18 @@ impl KeySyncTask {
         // A joining server would not learn the outcome of a write that reaches it inside a snapshot.
         self.server.store.barrier().await?;
 
-        let done = self.server.store.txn(txn).await?;
-        self.server.store.wait_for(done.revision).await?;
+        let response = self.server.store.txn(txn).await?;
+        self.server.store.wait_for(response.revision).await?;
         Ok(())
     }
 }
 
 /// Builds a write of this server's key record. It must accompany a plan with a new key, which would otherwise count as
 /// lost.
-pub(super) fn held(server: &ServerState, records: &KeyRecords) -> anyhow::Result<Op> {
+pub(super) fn key_record_put(server: &ServerState, records: &KeyRecords) -> anyhow::Result<Op> {
     let me = server.store.id();
     let keys = server.key_manager.ring.keys();
-    let request_key = records.servers.get(&me).and_then(|held| held.asks.clone());
-    let held = ServerKeyRecord::of(&keys, server.objects.sealing().prefixes(), request_key);
-    Ok(Op::put(key_records::server_key(me), skiff_json::to_vec(&held)?))
+    let request_key = records.servers.get(&me).and_then(|key_record| key_record.asks.clone());
+    let key_record = ServerKeyRecord::of(&keys, server.objects.sealing().prefixes(), request_key);
+    Ok(Op::put(key_records::server_key(me), skiff_json::to_vec(&key_record)?))
 }

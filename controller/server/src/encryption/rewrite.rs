@@ -8,30 +8,30 @@ use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Store, Term, Tx
 use std::collections::BTreeMap;
 
 /// Page size of the scan.
-const PAGE: usize = 200;
+const PAGE_SIZE: usize = 200;
 /// The prefix of all cluster data.
 const ROOT: &str = "/";
 
 /// Reads the entire store page by page.
 struct Pages<'s> {
     store: &'s Store,
-    rest: Option<KeyRange>,
+    remaining: Option<KeyRange>,
 }
 
 impl<'s> Pages<'s> {
     fn of(store: &'s Store) -> Pages<'s> {
-        Pages { store, rest: Some(KeyRange::prefix(ROOT)) }
+        Pages { store, remaining: Some(KeyRange::prefix(ROOT)) }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, skiff_store::Error> {
-        let Some(range) = self.rest.take() else { return Ok(None) };
-        let request = RangeRequest { range: range.clone(), limit: PAGE, ..Default::default() };
-        let found = self.store.range(request).await?;
-        if let (Some(last), true) = (found.kvs.last(), found.more) {
-            let after = [&last.key[..], &[0]].concat();
-            self.rest = Some(KeyRange { start: after.into(), ..range });
+        let Some(range) = self.remaining.take() else { return Ok(None) };
+        let request = RangeRequest { range: range.clone(), limit: PAGE_SIZE, ..Default::default() };
+        let response = self.store.range(request).await?;
+        if let (Some(last), true) = (response.kvs.last(), response.more) {
+            let next_key = [&last.key[..], &[0]].concat();
+            self.remaining = Some(KeyRange { start: next_key.into(), ..range });
         }
-        Ok(Some(found.kvs))
+        Ok(Some(response.kvs))
     }
 }
 
@@ -50,7 +50,7 @@ pub async fn count(store: &Store, prefixes: &[String]) -> Result<EncryptionCount
         for kv in page {
             match sealed_with(&kv.value) {
                 Some(id) => *counts.sealed.entry(id).or_default() += 1,
-                None => counts.clear += usize::from(is_named(&kv, prefixes)),
+                None => counts.clear += usize::from(has_any_prefix(&kv, prefixes)),
             }
         }
     }
@@ -58,7 +58,7 @@ pub async fn count(store: &Store, prefixes: &[String]) -> Result<EncryptionCount
     Ok(counts)
 }
 
-fn is_named(kv: &KeyValue, prefixes: &[String]) -> bool {
+fn has_any_prefix(kv: &KeyValue, prefixes: &[String]) -> bool {
     prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes()))
 }
 
@@ -84,7 +84,7 @@ pub async fn rewrite(
     while let Some(page) = pages.next().await.context("reading the store")? {
         for kv in page {
             let id = sealed_with(&kv.value);
-            let needs_rewrite = if id.is_some() { id != Some(plan.key) } else { is_named(&kv, prefixes) };
+            let needs_rewrite = if id.is_some() { id != Some(plan.key) } else { has_any_prefix(&kv, prefixes) };
             if !needs_rewrite {
                 continue;
             }
@@ -137,7 +137,8 @@ pub async fn delete_undecryptable(server: &ServerState, key: KeyId) -> Result<us
                 success: vec![Op::delete(kv.key.clone())],
                 ..Default::default()
             };
-            dropped += usize::from(server.store.txn(txn).await?.succeeded);
+            let response = server.store.txn(txn).await?;
+            dropped += usize::from(response.succeeded);
             tracing::warn!(key = %String::from_utf8_lossy(&kv.key), "deleted an undecryptable value at an administrator's request");
         }
     }

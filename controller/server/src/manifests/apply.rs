@@ -1,4 +1,4 @@
-//! Applies one document of a manifest, and words its errors without the content of Secrets.
+//! Applies one document of a manifest, and formats its errors without the content of Secrets.
 
 use skiff_api::Kind;
 use skiff_api::manifest::{Document, field_errors};

@@ -57,9 +57,9 @@ impl ManifestFile {
     /// Whether to report a failure now. If so, it counts as reported.
     fn should_report(&mut self, failure: &Failure) -> bool {
         let is_due = (!failure.is_transient || self.read_at.elapsed() >= GRACE_PERIOD)
-            && self.reported.get(&failure.message).is_none_or(|at| at.elapsed() >= REPEAT_INTERVAL);
+            && self.reported.get(&failure.message).is_none_or(|reported_at| reported_at.elapsed() >= REPEAT_INTERVAL);
         if is_due {
-            self.reported.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
+            self.reported.retain(|_, reported_at| reported_at.elapsed() < REPEAT_INTERVAL);
             self.reported.insert(failure.message.clone(), Instant::now());
         }
         is_due
@@ -78,9 +78,9 @@ impl Directory {
     fn refresh(&mut self, root: &Path) -> bool {
         let scan = scan::scan(root);
 
-        let count = self.files.len();
+        let previous_count = self.files.len();
         self.files.retain(|path, file| scan.get(path) == Some(&file.stamp));
-        let mut is_changed = self.files.len() != count;
+        let mut is_changed = self.files.len() != previous_count;
 
         for (path, stamp) in &scan {
             if !self.files.contains_key(path) && self.last_scan.get(path) == Some(stamp) {
@@ -96,7 +96,7 @@ impl Directory {
     /// Attempts every pending document once. Returns whether any was applied.
     async fn apply_pending(&mut self, api: &ApiServer, server: &str) -> bool {
         let mut defined: HashMap<_, _> = self.files.values().flat_map(|file| file.applied.clone()).collect();
-        let count = defined.len();
+        let previous_count = defined.len();
 
         for file in self.files.values_mut().filter(|file| !file.pending.is_empty()) {
             for entry in std::mem::take(&mut file.pending) {
@@ -123,7 +123,7 @@ impl Directory {
             }
         }
 
-        defined.len() > count
+        defined.len() > previous_count
     }
 }
 

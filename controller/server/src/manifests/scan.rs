@@ -10,18 +10,20 @@ pub type Stamp = Result<(u64, u64, i64, i64), String>;
 
 /// Follows symbolic links, and skips hidden entries and other extensions, which covers editors' temporary files.
 pub fn scan(root: &Path) -> BTreeMap<PathBuf, Stamp> {
-    let mut found = BTreeMap::new();
+    let mut stamps = BTreeMap::new();
     let mut visited = Vec::new();
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         // A link can lead back to a parent.
-        let Some(real) = directory.canonicalize().ok().filter(|real| !visited.contains(real)) else { continue };
-        visited.push(real);
+        let Some(canonical) = directory.canonicalize().ok().filter(|canonical| !visited.contains(canonical)) else {
+            continue;
+        };
+        visited.push(canonical);
 
         let entries = match std::fs::read_dir(&directory) {
             Ok(entries) => entries,
             Err(error) => {
-                found.insert(directory, Err(error.to_string()));
+                stamps.insert(directory, Err(error.to_string()));
                 continue;
             }
         };
@@ -37,13 +39,15 @@ pub fn scan(root: &Path) -> BTreeMap<PathBuf, Stamp> {
                     directories.push(path);
                     continue;
                 }
-                _ if !["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)) => continue,
+                _ if !["yaml", "yml", "json"].iter().any(|supported| extension.eq_ignore_ascii_case(supported)) => {
+                    continue;
+                }
                 Ok(meta) if meta.is_file() => Ok((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec())),
                 Ok(_) => Err("not a regular file".into()),
                 Err(error) => Err(error.to_string()),
             };
-            found.insert(path, stamp);
+            stamps.insert(path, stamp);
         }
     }
-    found
+    stamps
 }

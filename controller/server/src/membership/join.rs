@@ -62,8 +62,8 @@ pub async fn prepare(options: &Options, files: &ServerFiles) -> anyhow::Result<V
 /// Logs once when there has been no leader for a while, with recovery advice for a restored backup or lost quorum.
 pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::PathBuf) -> TaskResult {
     let mut leadership = store.leadership();
-    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
-        if tokio::time::timeout(QUORUM_WAIT, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
+    while leadership.wait_for(|state| state.leader.is_none()).await.is_ok() {
+        if tokio::time::timeout(QUORUM_WAIT, leadership.wait_for(|state| state.leader.is_some())).await.is_ok() {
             continue;
         }
 
@@ -83,7 +83,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
             dir.display()
         );
 
-        if leadership.wait_for(|now| now.leader.is_some()).await.is_ok() {
+        if leadership.wait_for(|state| state.leader.is_some()).await.is_ok() {
             tracing::info!("the servers have a quorum again");
         }
     }

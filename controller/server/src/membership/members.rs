@@ -31,7 +31,7 @@ pub async fn list(server: &ServerState) -> pb::MemberList {
     let leader = store.leadership().borrow().leader.filter(|_| is_current);
     let described = store.members().into_iter().map(async |member| {
         let is_up = member.id == store.id() || responds(server, &member.client_addr).await;
-        record(&member, leader, is_up)
+        describe_member(&member, leader, is_up)
     });
     let mut members = futures_util::future::join_all(described).await;
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -56,7 +56,7 @@ async fn responds(server: &ServerState, address: &str) -> bool {
     }
 }
 
-fn record(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member {
+fn describe_member(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member {
     let role = match member.learner {
         true => "learner",
         false if Some(member.id) == leader => "leader",
@@ -90,7 +90,7 @@ pub async fn remove(server: &ServerState, name: &str) -> Result<pb::MemberList, 
     }
     // This server no longer knows the leader, and the others reject its requests.
     let others = store.members().into_iter().filter(|member| member.id != id);
-    let unknown = |member| pb::Member { status: String::new(), ..record(&member, None, false) };
+    let unknown = |member| pb::Member { status: String::new(), ..describe_member(&member, None, false) };
     Ok(pb::MemberList { members: others.map(unknown).collect() })
 }
 
@@ -111,8 +111,8 @@ async fn record_removal(server: &ServerState, id: MemberId) {
 
 /// Finds a server by name or ID.
 fn find(members: &[Member], name: &str) -> Result<MemberId, String> {
-    let found = members.iter().find(|member| member.name == name || format!("{:x}", member.id) == name);
-    found.map(|member| member.id).ok_or_else(|| {
+    let matching = members.iter().find(|member| member.name == name || format!("{:x}", member.id) == name);
+    matching.map(|member| member.id).ok_or_else(|| {
         let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         format!("the cluster has no server {name:?}; there are {}", names.join(", "))

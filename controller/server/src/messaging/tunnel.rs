@@ -45,9 +45,9 @@ pub(crate) async fn request(server: &ServerState, node: &str, request: Request<B
 
 async fn connect(calls: &Calls, node: &str, kind: pb::call::Kind) -> Result<DuplexStream, CallError> {
     let stream = calls.open(node, kind).await?;
-    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-    tokio::spawn(relay(stream, theirs));
-    Ok(ours)
+    let (local, remote) = tokio::io::duplex(PIPE_BYTES);
+    tokio::spawn(relay(stream, remote));
+    Ok(local)
 }
 
 /// Copies in both directions until one side closes.

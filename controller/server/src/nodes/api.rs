@@ -48,7 +48,7 @@ pub struct NodeClients {
 
 type ApiFuture<T> = BoxFuture<'static, Result<T, NodeApiError>>;
 
-fn failed(status: Status) -> NodeApiError {
+fn to_api_error(status: Status) -> NodeApiError {
     match status.code() {
         400..=499 if status.code() != 409 && status.code() != 429 => NodeApiError::Rejected(status.message),
         _ => NodeApiError::Unavailable(status.message),
@@ -99,7 +99,7 @@ impl NodeClients {
         change: impl Fn(&Value) -> Option<Value>,
     ) -> Result<(), NodeApiError> {
         for _ in 0..ATTEMPTS {
-            let Some(mut object) = client.find(kind, &key.namespace, &key.name).await.map_err(failed)? else {
+            let Some(mut object) = client.find(kind, &key.namespace, &key.name).await.map_err(to_api_error)? else {
                 return Ok(());
             };
             let Some(status) = change(&object) else { return Ok(()) };
@@ -110,7 +110,7 @@ impl NodeClients {
             object["status"] = status;
             match client.update_status(kind, &key.namespace, object).await {
                 Err(status) if status.code() == 409 => continue,
-                other => return other.map(drop).map_err(failed),
+                other => return other.map(drop).map_err(to_api_error),
             }
         }
         Err(NodeApiError::Unavailable(format!("the status of {key} keeps changing")))
@@ -163,7 +163,7 @@ impl NodeClients {
     async fn renew(&self, request: pb::JoinRequest) -> Result<pb::JoinAnswer, NodeApiError> {
         let rejected = |reason: &dyn std::fmt::Display| NodeApiError::Rejected(reason.to_string());
         let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|error| rejected(&error))?;
-        let node = self.registrar().find(&*kind("nodes")?, "", &request.name).await.map_err(failed)?;
+        let node = self.registrar().find(&*kind("nodes")?, "", &request.name).await.map_err(to_api_error)?;
         let known_hash = node.as_ref().and_then(|node| node["metadata"]["annotations"][NODE_KEY_HASH].as_str());
         if known_hash != Some(hash.as_str()) {
             return Err(NodeApiError::Rejected(format!(
@@ -193,7 +193,8 @@ impl NodeClients {
 
     async fn check_token(&self, token: &Token) -> Result<(), NodeApiError> {
         let name = format!("bootstrap-token-{}", token.id);
-        let found = self.registrar().find(&*kind("secrets")?, "kube-system", &name).await.map_err(failed)?;
+        let stored_secret =
+            self.registrar().find(&*kind("secrets")?, "kube-system", &name).await.map_err(to_api_error)?;
         let decode = |secret: &Value, field: &str| {
             let text = secret["data"][field].as_str().unwrap_or_default();
             let bytes = skiff_types::base64::decode(text).unwrap_or_default();
@@ -202,13 +203,13 @@ impl NodeClients {
 
         let unknown_token =
             || NodeApiError::Rejected("the token is not known here; `skiff token create` creates one".into());
-        let secret = found.ok_or_else(unknown_token)?;
+        let secret = stored_secret.ok_or_else(unknown_token)?;
         let group = format!("system:bootstrappers:skiff:{}", token.role.as_str());
         if !token.has_secret(&decode(&secret, "token-secret")) || decode(&secret, "auth-extra-groups") != group {
             return Err(unknown_token());
         }
 
-        match lifetime(&decode(&secret, "expiration"), Timestamp::now()) {
+        match token_validity(&decode(&secret, "expiration"), Timestamp::now()) {
             TokenValidity::Valid => Ok(()),
             TokenValidity::Expired => {
                 Err(NodeApiError::Rejected("the token has expired; `skiff token create` creates a new one".into()))
@@ -237,10 +238,10 @@ impl NodeClients {
         match self.registrar().create(&nodes, "", node).await {
             Ok(_) => return Ok(()),
             Err(status) if status.reason == "AlreadyExists" => {}
-            Err(status) => return Err(failed(status)),
+            Err(status) => return Err(to_api_error(status)),
         }
 
-        let existing = self.registrar().get(&nodes, "", &request.name).await.map_err(failed)?;
+        let existing = self.registrar().get(&nodes, "", &request.name).await.map_err(to_api_error)?;
         match existing["metadata"]["annotations"][NODE_KEY_HASH].as_str() {
             Some(owner) if owner != hash => Err(NodeApiError::Rejected(format!(
                 "the name {:?} belongs to another machine; choose another --node-name, or delete that node first (kubectl delete node {})",
@@ -262,7 +263,7 @@ impl NodeClients {
                     .patch(&nodes, "", &request.name, "", PatchType::Merge, &patch)
                     .await
                     .map(drop)
-                    .map_err(failed)
+                    .map_err(to_api_error)
             }
         }
     }
@@ -270,7 +271,7 @@ impl NodeClients {
     /// Rejects the status of a machine while another one runs as the same node.
     async fn check_instance(&self, node: &str, status: &Value) -> Result<(), NodeApiError> {
         let Some(claimant) = Instance::of(status) else { return Ok(()) };
-        let object = self.registrar().find(&*kind("nodes")?, "", node).await.map_err(failed)?;
+        let object = self.registrar().find(&*kind("nodes")?, "", node).await.map_err(to_api_error)?;
         let Some(holder) = object.and_then(|object| Instance::of(&object["status"])) else { return Ok(()) };
         if holder == claimant || !self.instances.is_running(node, &holder, &claimant).await {
             return Ok(());
@@ -287,18 +288,18 @@ impl NodeClients {
 
     async fn do_register(self, node: String, object: Vec<u8>) -> Result<(), NodeApiError> {
         let nodes = kind("nodes")?;
-        let mut wanted = parse(&object)?;
+        let mut reported = parse(&object)?;
         let client = self.node(&node);
-        let status = wanted["status"].take();
+        let status = reported["status"].take();
 
         // Joining creates the Node, so a missing Node was removed.
-        if client.find(&nodes, "", &node).await.map_err(failed)?.is_none() {
+        if client.find(&nodes, "", &node).await.map_err(to_api_error)?.is_none() {
             return Err(NodeApiError::Rejected(skiff_fleet::removed(&node)));
         }
         self.check_instance(&node, &status).await?;
 
         // Null in a merge patch would delete all labels or annotations.
-        let mut take_map = |field: &str| Some(wanted["metadata"][field].take()).filter(Value::is_object);
+        let mut take_map = |field: &str| Some(reported["metadata"][field].take()).filter(Value::is_object);
         let metadata: skiff_json::Map = ["labels", "annotations"]
             .into_iter()
             .filter_map(|field| Some((field.to_owned(), take_map(field)?)))
@@ -307,7 +308,7 @@ impl NodeClients {
             client
                 .patch(&nodes, "", &node, "", PatchType::Merge, &json!({"metadata": metadata}))
                 .await
-                .map_err(failed)?;
+                .map_err(to_api_error)?;
         }
 
         self.do_node_status(node, status).await
@@ -340,7 +341,7 @@ impl NodeClients {
 
         // A node may not read a pod that was deleted or replaced, so a report that was in flight is rejected.
         if matches!(written, Err(NodeApiError::Rejected(_))) {
-            let stored = self.registrar().find(&pods, &key.namespace, &key.name).await.map_err(failed)?;
+            let stored = self.registrar().find(&pods, &key.namespace, &key.name).await.map_err(to_api_error)?;
             if stored.is_none_or(|pod| pod["metadata"]["uid"] != uid.as_str()) {
                 tracing::debug!(pod = %key, node, "ignoring the status of a deleted pod");
                 return Ok(());
@@ -358,22 +359,24 @@ impl NodeClients {
         let options = DeleteOptions { grace_seconds: Some(0), uid: Some(pod.uid.clone()), ..Default::default() };
         match self.node(&node).delete(&*kind("pods")?, &pod.namespace, &pod.name, &options).await {
             Err(status) if matches!(status.code(), 404 | 409) => Ok(()),
-            other => other.map(drop).map_err(failed),
+            other => other.map(drop).map_err(to_api_error),
         }
     }
 
     /// Removes a volume's finalizer after its node has deleted the data. Nodes may not write volumes, so the report is
     /// validated here.
-    async fn do_volume_gone(self, node: String, gone: pb::VolumeGone) -> Result<(), NodeApiError> {
+    async fn do_volume_gone(self, node: String, report: pb::VolumeGone) -> Result<(), NodeApiError> {
         let volumes = kind("persistentvolumes")?;
         let client = self.registrar();
         for _ in 0..ATTEMPTS {
-            let Some(mut object) = client.find(&volumes, "", &gone.name).await.map_err(failed)? else { return Ok(()) };
+            let Some(mut object) = client.find(&volumes, "", &report.name).await.map_err(to_api_error)? else {
+                return Ok(());
+            };
             let volume: PersistentVolume = PersistentVolume::decode_exact(object.to_string().as_bytes())
-                .map_err(|error| NodeApiError::Rejected(format!("reading the volume {:?}: {error}", gone.name)))?;
+                .map_err(|error| NodeApiError::Rejected(format!("reading the volume {:?}: {error}", report.name)))?;
             let is_reclaimable =
                 LocalVolume::of(&volume).is_some_and(|local| local.node == node) && should_reclaim(&volume);
-            if !is_reclaimable || volume.metadata.uid.as_ref() != Some(&gone.uid) {
+            if !is_reclaimable || volume.metadata.uid.as_ref() != Some(&report.uid) {
                 return Ok(());
             }
 
@@ -381,10 +384,10 @@ impl NodeClients {
             object["metadata"]["finalizers"] = others.collect();
             match client.update(&volumes, "", object).await {
                 Err(status) if status.code() == 409 => continue,
-                other => return other.map(drop).map_err(failed),
+                other => return other.map(drop).map_err(to_api_error),
             }
         }
-        Err(NodeApiError::Unavailable(format!("the volume {:?} keeps changing", gone.name)))
+        Err(NodeApiError::Unavailable(format!("the volume {:?} keeps changing", report.name)))
     }
 
     async fn do_event(self, node: String, event: pb::Event) -> Result<(), NodeApiError> {
@@ -402,7 +405,7 @@ impl NodeClients {
         }});
 
         let response =
-            self.node(&node).token(&request.namespace, &request.service_account, body).await.map_err(failed)?;
+            self.node(&node).token(&request.namespace, &request.service_account, body).await.map_err(to_api_error)?;
 
         let token = response["status"]["token"].as_str().unwrap_or_default().to_owned();
         let expires =
@@ -436,10 +439,10 @@ enum TokenValidity {
 }
 
 /// Evaluates a token Secret's `expiration`. An empty value never expires.
-fn lifetime(expiration: &str, now: Timestamp) -> TokenValidity {
+fn token_validity(expiration: &str, now: Timestamp) -> TokenValidity {
     match expiration.parse::<Timestamp>() {
         _ if expiration.is_empty() => TokenValidity::Valid,
-        Ok(at) if at > now => TokenValidity::Valid,
+        Ok(expires_at) if expires_at > now => TokenValidity::Valid,
         Ok(_) => TokenValidity::Expired,
         Err(_) => TokenValidity::Unreadable,
     }
@@ -529,7 +532,7 @@ mod tests {
             ("2027-13-45", TokenValidity::Unreadable),
             (" ", TokenValidity::Unreadable),
         ] {
-            assert_eq!(lifetime(text, now), expect, "{text:?}");
+            assert_eq!(token_validity(text, now), expect, "{text:?}");
         }
     }
 }

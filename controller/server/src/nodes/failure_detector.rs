@@ -22,10 +22,10 @@ const DELAY_FACTOR: u32 = 3;
 
 /// How long a successful indirect probe shows that a node is up.
 const PROBE_VALID: Duration = Duration::from_secs(2);
-/// The longest timeout that a flapping node earns. A longer outage is a failure, not a flap.
-const EARNED_MAX: Duration = Duration::from_secs(5);
-/// How long a node keeps an earned timeout after it last needed it.
-const EARNED_FOR: Duration = Duration::from_secs(300);
+/// The maximum to which flapping extends a node's timeout. A longer outage is a failure, not a flap.
+const EXTENDED_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// How long a node keeps an extended timeout after it last needed it.
+const EXTENSION_TTL: Duration = Duration::from_secs(300);
 
 /// The operator's limits for a node's silence.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ pub struct MonitoredNode<'a> {
 /// The failure detector. Call [`NodeMonitor::next`] every [`DETECT_INTERVAL`].
 pub struct NodeMonitor {
     timeouts: NodeTimeouts,
-    last: Instant,
+    last_evaluated: Instant,
     /// Scheduling delays of recent calls. A busy server also reads heartbeats late.
     delays: VecDeque<Duration>,
     histories: HashMap<String, History>,
@@ -65,13 +65,13 @@ pub struct NodeMonitor {
 #[derive(Default)]
 struct History {
     silent_for: Duration,
-    /// The timeout that it earned by flapping, and when that expires.
-    earned: Option<(Duration, Instant)>,
+    /// Its timeout as extended by flapping, and when the extension expires.
+    extended: Option<(Duration, Instant)>,
 }
 
 impl History {
-    fn earned_timeout(&self, now: Instant) -> Duration {
-        self.earned.filter(|(_, expires)| now < *expires).map_or(Duration::ZERO, |(timeout, _)| timeout)
+    fn extended_timeout(&self, now: Instant) -> Duration {
+        self.extended.filter(|(_, expires)| now < *expires).map_or(Duration::ZERO, |(timeout, _)| timeout)
     }
 
     /// Adds `period` to the silence, or ends the silence if the last heartbeat is newer.
@@ -79,10 +79,10 @@ impl History {
         let outage = self.silent_for;
         self.silent_for = since_heartbeat.min(outage + period);
 
-        let is_flap = since_heartbeat < outage && (TIMEOUT_MIN..EARNED_MAX).contains(&outage);
-        let earned = self.earned_timeout(now);
-        if is_flap && (was_suspected || !earned.is_zero()) {
-            self.earned = Some(((outage * 2).clamp(earned, EARNED_MAX), now + EARNED_FOR));
+        let is_flap = since_heartbeat < outage && (TIMEOUT_MIN..EXTENDED_TIMEOUT_MAX).contains(&outage);
+        let extended = self.extended_timeout(now);
+        if is_flap && (was_suspected || !extended.is_zero()) {
+            self.extended = Some(((outage * 2).clamp(extended, EXTENDED_TIMEOUT_MAX), now + EXTENSION_TTL));
         }
     }
 }
@@ -115,19 +115,20 @@ impl NodeMonitor {
         if !bug!("new_leader_counts_old_silence") {
             heartbeats.reset_baseline(now);
         }
-        NodeMonitor { timeouts, last: now, delays: VecDeque::new(), histories: HashMap::new() }
+        NodeMonitor { timeouts, last_evaluated: now, delays: VecDeque::new(), histories: HashMap::new() }
     }
 
-    /// Computes the liveness that follows `old`. `now` is the monotonic time, and `at` the same moment in wall-clock
-    /// time.
+    /// Computes the liveness that follows `old`. `now` is the monotonic time, and `wall_time` the same moment in
+    /// wall-clock time.
     pub fn next(
         &mut self,
         heartbeats: &Heartbeats,
         nodes: &[MonitoredNode<'_>],
         old: &Liveness,
-        (now, at): (Instant, Timestamp),
+        (now, wall_time): (Instant, Timestamp),
     ) -> Liveness {
-        let period = now.duration_since(std::mem::replace(&mut self.last, now));
+        let period = now.duration_since(self.last_evaluated);
+        self.last_evaluated = now;
         if period > PAUSE {
             heartbeats.reset_baseline(now);
         }
@@ -140,7 +141,7 @@ impl NodeMonitor {
         let silent = old.0.iter().filter(|(_, state)| matches!(state, NodeLiveness::Silent { .. }));
         let silent: BTreeSet<_> = silent.map(|(name, _)| name.as_str()).collect();
 
-        // When most nodes are silent, the fault is not theirs, and they earn nothing.
+        // When most nodes are silent, the fault is not theirs, and their timeouts are not extended.
         let is_partitioned = old.is_partitioned();
         let mut observed = Vec::with_capacity(nodes.len());
         for &MonitoredNode { name, timeout, is_joining } in nodes {
@@ -164,21 +165,21 @@ impl NodeMonitor {
                 HeartbeatStatus::Lost | HeartbeatStatus::Lapsed => {
                     let configured = timeout.unwrap_or(self.timeouts.suspicion);
                     let timeouts =
-                        NodeTimeouts { suspicion: configured.max(history.earned_timeout(now)), ..self.timeouts };
+                        NodeTimeouts { suspicion: configured.max(history.extended_timeout(now)), ..self.timeouts };
                     let reached_at = heartbeats.probes.reached_at(name);
                     let silence = Silence {
                         length: history.silent_for,
                         responds_to_peers: reached_at.is_some_and(|reached| read_until < reached + PROBE_VALID),
                         has_lapsed: status == HeartbeatStatus::Lapsed,
                     };
-                    let silent = |stage| NodeLiveness::Silent { stage, since: at, lapsed: silence.has_lapsed };
+                    let silent = |stage| NodeLiveness::Silent { stage, since: wall_time, lapsed: silence.has_lapsed };
                     silence.stage(timeouts).map_or(NodeLiveness::Late, silent)
                 }
             };
             observed.push((name.to_owned(), state));
         }
 
-        old.next(observed, at)
+        old.next(observed, wall_time)
     }
 }
 

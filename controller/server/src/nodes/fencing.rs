@@ -15,11 +15,11 @@ pub fn lease_renewer(server: &Arc<ServerState>) -> skiff_fleet::RenewLease {
 
 async fn renew_lease(server: Arc<ServerState>, node: String) -> Option<u64> {
     let leadership = server.store.leadership();
-    let leads_in = || Some(leadership.borrow()).filter(|now| now.is_leader()).map(|now| now.term);
-    let term = leads_in()?;
+    let leader_term = || Some(leadership.borrow()).filter(|state| state.is_leader()).map(|state| state.term);
+    let term = leader_term()?;
     // A quorum confirms leadership. Any newer leader started after this heartbeat arrived and waits a full lease.
     server.store.barrier().await.ok()?;
-    if leads_in() != Some(term) {
+    if leader_term() != Some(term) {
         return None;
     }
     let view = server.view.read();

@@ -27,7 +27,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcService {
     let view = fleet.sessions.view.clone();
     let anonymous = FleetServer::new(fleet.clone()).max_decoding_message_size(JOIN_BYTES_MAX);
-    let known = FleetServer::new(fleet)
+    let authenticated = FleetServer::new(fleet)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let joins = JoinLimiter::default();
@@ -38,27 +38,27 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
         let validity = certificate
             .as_ref()
             .map_or(Ok(()), |certificate| cert_check::check(&view, &members, &trust, &certificate.der));
-        let is_known = certificate.is_some_and(|certificate| attach_identity(&mut request, &certificate.der));
+        let is_authenticated = certificate.is_some_and(|certificate| attach_identity(&mut request, &certificate.der));
 
-        let from = request.extensions().get::<PeerSource>();
-        let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |source| source.network);
+        let source_address = request.extensions().get::<PeerSource>();
+        let source_address = source_address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |source| source.network);
         let mut anonymous = anonymous.clone();
-        let mut known = known.clone();
+        let mut authenticated = authenticated.clone();
         let joins = joins.clone();
         Box::pin(async move {
             // A removed node may rejoin under the same limits as any other caller.
             if request.uri().path() == JOIN {
                 let call = async { anonymous.call(request).await.map(|response| response.map(Body::new)) };
-                return joins.bounded(from, call).await;
+                return joins.bounded(source_address, call).await;
             }
 
             if let Err(reason) = validity {
                 return unauthenticated(&reason);
             }
-            if !is_known {
+            if !is_authenticated {
                 return unauthenticated("a node certificate is required; join the cluster first");
             }
-            match known.call(request).await {
+            match authenticated.call(request).await {
                 Ok(response) => response.map(Body::new),
                 Err(never) => match never {},
             }
@@ -70,14 +70,14 @@ pub fn grpc_service(fleet: FleetService, members: Store, trust: Trust) -> GrpcSe
 fn attach_identity(request: &mut Request<Body>, der: &[u8]) -> bool {
     let name = holder::node_name(der);
     let is_trusted = holder::is_trusted(der);
-    let is_known = name.is_some() || is_trusted;
+    let is_authenticated = name.is_some() || is_trusted;
     if let Some(name) = name {
         request.extensions_mut().insert(NodeName(name));
     }
     if is_trusted {
         request.extensions_mut().insert(Trusted);
     }
-    is_known
+    is_authenticated
 }
 
 fn unauthenticated(reason: &str) -> Response<Body> {

@@ -30,19 +30,19 @@ impl JoinLimiter {
     /// Runs `call` with a deadline if a slot is free. Callers are not queued, because their data would stay buffered.
     pub async fn bounded(
         &self,
-        from: IpAddr,
+        source: IpAddr,
         call: impl Future<Output = Result<Response<Body>, Infallible>>,
     ) -> Response<Body> {
-        self.within(JOIN_TIMEOUT, from, call).await
+        self.run_with_timeout(JOIN_TIMEOUT, source, call).await
     }
 
-    async fn within(
+    async fn run_with_timeout(
         &self,
         time: Duration,
-        from: IpAddr,
+        source: IpAddr,
         call: impl Future<Output = Result<Response<Body>, Infallible>>,
     ) -> Response<Body> {
-        let Some(_permit) = self.0.try_acquire(from) else {
+        let Some(_permit) = self.0.try_acquire(source) else {
             return tonic::Status::resource_exhausted("too many concurrent join requests; try again").into_http();
         };
 
@@ -80,7 +80,9 @@ mod tests {
             for _ in 0..PER_SOURCE_MAX {
                 let (joins, under_way) = (joins.clone(), joins.clone());
                 let before: usize = under_way.0.in_use();
-                held.push(tokio::spawn(async move { joins.within(soon, from(source), std::future::pending()).await }));
+                held.push(tokio::spawn(async move {
+                    joins.run_with_timeout(soon, from(source), std::future::pending()).await
+                }));
                 while under_way.0.in_use() == before {
                     tokio::task::yield_now().await;
                 }

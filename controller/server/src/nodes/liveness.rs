@@ -21,11 +21,11 @@ pub async fn detect_failures(Leader { server, leading, liveness }: Leader) -> Ta
         grace_period: server.options.node_monitor_grace_period,
     };
     let mut monitor = NodeMonitor::begin(heartbeats, timeouts, Instant::now());
-    let mut period = tokio::time::interval(DETECT_INTERVAL);
-    period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(DETECT_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
     for tick in 0_u64.. {
-        period.tick().await;
+        ticks.tick().await;
         let view = leading.view.read();
         let old = liveness.borrow().clone();
         let now = Instant::now();
@@ -102,9 +102,9 @@ fn log_changes(old: &Liveness, new: &Liveness, changed: &[Change]) {
         }
     }
 
-    let is_holding =
+    let is_replacement_paused =
         |liveness: &Liveness| liveness.is_partitioned() && liveness.0.keys().any(|name| liveness.stage(name).is_some());
-    if is_holding(new) && !is_holding(old) {
+    if is_replacement_paused(new) && !is_replacement_paused(old) {
         tracing::warn!("more than half of the nodes are unreachable; pod replacement is paused until that changes");
     }
 }

@@ -9,13 +9,13 @@ use skiff_types::suspicion::SUSPECTED;
 const NODE_OWNED_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
 /// Merges an agent's report into a node status, preserving unreported fields.
-pub fn node_status(reported: &Value, before: &Value) -> Value {
-    let mut merged = if before.is_object() { before.clone() } else { json!({}) };
+pub fn node_status(reported: &Value, stored: &Value) -> Value {
+    let mut merged = if stored.is_object() { stored.clone() } else { json!({}) };
     for (field, value) in reported.as_object().into_iter().flatten() {
         merged[field] = value.clone();
     }
     // Preserve extended resources that an administrator added and no plugin reports.
-    let extended = before["capacity"].as_object().into_iter().flatten().filter(|(name, _)| name.contains('/'));
+    let extended = stored["capacity"].as_object().into_iter().flatten().filter(|(name, _)| name.contains('/'));
     for (name, amount) in extended {
         for list in ["capacity", "allocatable"] {
             if let Some(amounts) = merged.get_mut(list).and_then(Value::as_object_mut) {
@@ -23,11 +23,11 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
             }
         }
     }
-    keep_transition_times(&before["conditions"], &mut merged["conditions"]);
+    keep_transition_times(&stored["conditions"], &mut merged["conditions"]);
 
     // Only the leader ends a node's suspicion.
     let suspicion =
-        before["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == SUSPECTED);
+        stored["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == SUSPECTED);
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.retain(|condition| condition["type"] != SUSPECTED);
         conditions.splice(..0, suspicion.cloned());
@@ -37,15 +37,15 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
 
 /// Merges a node's report into a pod status. Other writers' conditions, such as the scheduler's, are preserved;
 /// node-owned fields that are no longer reported are dropped.
-pub fn pod_status(reported: &Value, before: &Value) -> Value {
+pub fn pod_status(reported: &Value, stored: &Value) -> Value {
     let mut merged = reported.clone();
     let is_node_owned = |condition: &Value| {
         let mut from_node = reported["conditions"].as_array().into_iter().flatten();
-        from_node.any(|sent| sent["type"] == condition["type"])
+        from_node.any(|reported_condition| reported_condition["type"] == condition["type"])
             || NODE_OWNED_CONDITIONS.iter().any(|kind| condition["type"] == *kind)
     };
 
-    let others = before["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
+    let others = stored["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
         // The report ends the pod's suspicion, even if an older agent echoes the condition.
@@ -53,8 +53,8 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
     }
 
     for field in ["qosClass", "startTime", "resourceClaimStatuses"] {
-        if merged[field].is_null() && !before[field].is_null() {
-            merged[field] = before[field].clone();
+        if merged[field].is_null() && !stored[field].is_null() {
+            merged[field] = stored[field].clone();
         }
     }
 
@@ -72,12 +72,12 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     };
 
     let is_about_node = event.pod.is_empty();
-    let (about, namespace) =
+    let (object_name, namespace) =
         if is_about_node { (node, "default") } else { (event.pod.as_str(), event.namespace.as_str()) };
     let name = Some(event.name.clone()).filter(|name| !name.is_empty());
 
     let mut involved = json!({
-        "kind": if is_about_node { "Node" } else { "Pod" }, "name": about, "uid": event.uid, "apiVersion": "v1",
+        "kind": if is_about_node { "Node" } else { "Pod" }, "name": object_name, "uid": event.uid, "apiVersion": "v1",
         "namespace": if is_about_node { "" } else { event.namespace.as_str() },
     });
     if !event.field_path.is_empty() {
@@ -87,7 +87,7 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {
-            "name": name.unwrap_or_else(|| format!("{about}.{:x}", now.as_nanosecond())),
+            "name": name.unwrap_or_else(|| format!("{object_name}.{:x}", now.as_nanosecond())),
             "namespace": namespace,
         },
         "involvedObject": involved,

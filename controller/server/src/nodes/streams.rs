@@ -37,13 +37,13 @@ impl NodeConnector for AgentConnector {
                 request,
                 NodeRequest::Exec { stdin: true, tty: false, .. } | NodeRequest::Attach { stdin: true, tty: false, .. }
             );
-            let stream = calls.open(&node, call(request)).await;
+            let stream = calls.open(&node, call_kind(request)).await;
             let stream = stream
                 .map_err(|error| Status::service_unavailable(format!("{error}; check that its agent is running")))?;
 
-            let (ours, theirs) = NodeStream::pair();
-            tokio::spawn(relay(stream, theirs, should_drain));
-            Ok(ours)
+            let (api_end, relay_end) = NodeStream::pair();
+            tokio::spawn(relay(stream, relay_end, should_drain));
+            Ok(api_end)
         })
     }
 }
@@ -84,27 +84,27 @@ async fn relay(stream: CallStream, client: NodeStream, should_drain: bool) {
         std::future::pending::<()>().await;
     };
 
-    let gone = async {
+    let disconnected = async {
         to_client.closed().await;
         if should_drain {
             tokio::time::sleep(DRAIN_MIN).await;
-            if let Ok(_slot) = DRAINS.try_acquire() {
+            if let Ok(_permit) = DRAINS.try_acquire() {
                 tokio::time::sleep(DRAIN_MAX - DRAIN_MIN).await;
             }
         }
     };
 
-    let ended = tokio::select! {
-        ended = downstream => ended,
+    let has_node_finished = tokio::select! {
+        has_node_finished = downstream => has_node_finished,
         () = upstream => false,
-        () = gone => false,
+        () = disconnected => false,
     };
-    if !ended {
+    if !has_node_finished {
         cancel_handle.cancel().await;
     }
 }
 
-fn call(request: NodeRequest) -> pb::call::Kind {
+fn call_kind(request: NodeRequest) -> pb::call::Kind {
     use pb::call::Kind;
     let exec = |target: Target, command, tty, (stdin, stdout, stderr)| pb::Exec {
         namespace: target.namespace,

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-fn now(server: &ServerState) -> Welcome {
+fn current_welcome(server: &ServerState) -> Welcome {
     Welcome {
         service_cidr: server.options.service_cidr.clone(),
         cluster_cidr: server.options.cluster_cidr.clone(),
@@ -24,7 +24,7 @@ fn now(server: &ServerState) -> Welcome {
 /// Sends the message to the agents if it has changed.
 pub fn publish(server: &ServerState) {
     server.welcome.send_if_modified(|published| {
-        let before = std::mem::replace(published, now(server));
+        let before = std::mem::replace(published, current_welcome(server));
         before != *published
     });
 }

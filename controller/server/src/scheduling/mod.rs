@@ -23,13 +23,13 @@ pub async fn run(leading: LeaderContext) -> TaskResult {
     let mut updates = leading.changes.subscribe();
     leading.wait_for_view().await?;
 
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut placer = Placer::new(leading);
     let mut in_flight: JoinSet<PlacementOutcome> = JoinSet::new();
     loop {
         drain(&mut updates, |changes| placer.note(changes));
-        for placing in placer.decide(begun.elapsed(), IN_FLIGHT_MAX - in_flight.len()) {
-            in_flight.spawn(tasks::inherit(placing.execute()));
+        for placement in placer.decide(started_at.elapsed(), IN_FLIGHT_MAX - in_flight.len()) {
+            in_flight.spawn(tasks::inherit(placement.execute()));
         }
         // At the limit, wait for a decision to finish instead of for a timer.
         let due = placer.next_due().filter(|_| in_flight.len() < IN_FLIGHT_MAX);
@@ -39,17 +39,17 @@ pub async fn run(leading: LeaderContext) -> TaskResult {
                 Err(RecvError::Lagged(_)) => placer.note(Changes::Everything),
                 Err(RecvError::Closed) => return Ok(()),
             },
-            Some(ended) = in_flight.join_next() => {
-                let mut ended = Some(ended);
-                while let Some(result) = ended {
+            Some(finished) = in_flight.join_next() => {
+                let mut finished = Some(finished);
+                while let Some(result) = finished {
                     // Panics are caught inside the task.
                     if let Ok(outcome) = result {
-                        placer.record_outcome(outcome, begun.elapsed());
+                        placer.record_outcome(outcome, started_at.elapsed());
                     }
-                    ended = in_flight.try_join_next();
+                    finished = in_flight.try_join_next();
                 }
             },
-            () = sleep_until(due.map(|due| begun + due)) => {}
+            () = sleep_until(due.map(|due| started_at + due)) => {}
         }
     }
 }
@@ -63,11 +63,11 @@ async fn sleep_until(time: Option<Instant>) {
 }
 
 /// Drains all pending changes. Missed changes require a full resync.
-fn drain(updates: &mut broadcast::Receiver<Changes>, mut note: impl FnMut(Changes)) {
+fn drain(updates: &mut broadcast::Receiver<Changes>, mut on_changes: impl FnMut(Changes)) {
     loop {
         match updates.try_recv() {
-            Ok(changes) => note(changes),
-            Err(TryRecvError::Lagged(_)) => note(Changes::Everything),
+            Ok(changes) => on_changes(changes),
+            Err(TryRecvError::Lagged(_)) => on_changes(Changes::Everything),
             Err(TryRecvError::Empty | TryRecvError::Closed) => return,
         }
     }

@@ -56,14 +56,14 @@ pub enum PlacementOutcome {
 impl Placer {
     pub fn new(leading: LeaderContext) -> Placer {
         let client = client(&leading);
-        let pending = PendingChanges { everything: true, ..PendingChanges::default() };
+        let pending = PendingChanges { needs_resync: true, ..PendingChanges::default() };
         Placer { leading, client, scheduler: Scheduler::default(), pending, releasing: Vec::new() }
     }
 
     /// Queues changes for the next call of `decide`.
     pub fn note(&mut self, changes: Changes) {
         match changes {
-            Changes::Everything => self.pending.everything |= !bug!("scheduler_misses_news"),
+            Changes::Everything => self.pending.needs_resync |= !bug!("scheduler_misses_news"),
             Changes::These(changes) => self.pending.changes.push(changes),
         }
     }
@@ -76,7 +76,7 @@ impl Placer {
         }
 
         let pending = std::mem::take(&mut self.pending);
-        if pending.everything {
+        if pending.needs_resync {
             self.scheduler.reset(&self.leading.view.read());
         } else if !pending.changes.is_empty() {
             let view = self.leading.view.read();
@@ -86,10 +86,10 @@ impl Placer {
         }
 
         let outside = self.leading.api.outside();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let decisions = self.scheduler.place(elapsed, limit, &mut || outside.random());
         // Pods are placed in batches, so each counts with the mean.
-        let mean = begun.elapsed().div_f64(decisions.len().max(1) as f64);
+        let mean = started_at.elapsed().div_f64(decisions.len().max(1) as f64);
         for _ in &decisions {
             ALGORITHM.observe(&[], mean);
         }
@@ -145,11 +145,8 @@ pub fn metrics() -> String {
 /// Returns the scheduler's API client, whose writes are fenced to this term.
 fn client(leading: &LeaderContext) -> Client {
     let user = UserInfo::system("system:kube-scheduler");
-    leading.api.client(user).with_manager("kube-scheduler").fenced(if bug!("bindings_of_any_term") {
-        0
-    } else {
-        leading.term
-    })
+    let term = if bug!("bindings_of_any_term") { 0 } else { leading.term };
+    leading.api.client(user).with_manager("kube-scheduler").fenced(term)
 }
 
 /// Changes that were received but not yet applied.
@@ -157,7 +154,7 @@ fn client(leading: &LeaderContext) -> Client {
 struct PendingChanges {
     changes: Vec<Arc<[Change]>>,
     /// Changes were missed, or the view was rebuilt.
-    everything: bool,
+    needs_resync: bool,
 }
 
 impl Placement {
@@ -175,24 +172,24 @@ impl Placement {
         | Decision::Failed { pod, uid, .. }) = &decision;
         let pod = pod.clone();
         let uid = uid.clone();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let created = leading.view.read().pods.get(&pod).and_then(|pod| pod.created);
         let writing = write(&leading, &client, &decision, &claims).instrument(tracing::debug_span!("schedule", %pod));
-        let done = supervise::catch_panic_async("scheduler", &pod, writing).await;
-        if let Ok(written) = &done {
+        let outcome = supervise::catch_panic_async("scheduler", &pod, writing).await;
+        if let Ok(written) = &outcome {
             skiff_manager::report_write(&pod, written.as_ref().err());
         }
 
-        let result = match (&done, &decision) {
+        let result = match (&outcome, &decision) {
             (Ok(Ok(())), Decision::Bind { .. }) => "scheduled",
             (Ok(Ok(())), Decision::Preempt { .. } | Decision::Unschedulable { .. }) => "unschedulable",
             _ => "error",
         };
-        ATTEMPTS.observe(&[("profile", "default-scheduler"), ("result", result)], begun.elapsed());
+        ATTEMPTS.observe(&[("profile", "default-scheduler"), ("result", result)], started_at.elapsed());
         if let Some(created) = created.filter(|_| result == "scheduled") {
             END_TO_END.observe(&[], leading.api.outside().now().duration_since(created).unsigned_abs());
         }
-        let reason = match done {
+        let reason = match outcome {
             Ok(Ok(())) => return PlacementOutcome::Done,
             Ok(Err(status)) => status.message,
             Err(panicked) => panicked.0,
@@ -240,7 +237,7 @@ async fn preempt(
     leading: &LeaderContext,
     client: &Client,
     (pod, uid): (&Key, &str),
-    reporter: &str,
+    preemptor_uid: &str,
     node: &str,
 ) -> Result<(), Status> {
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
@@ -261,7 +258,7 @@ async fn preempt(
         Err(status) if matches!(status.reason.as_str(), "NotFound" | "Conflict") => Ok(()),
         Err(status) => Err(status),
         Ok(_) => {
-            let message = format!("Preempted by pod {reporter} on node {node}");
+            let message = format!("Preempted by pod {preemptor_uid} on node {node}");
             leading.events.record(client, &note(pod, uid, false, "Preempted", message), "default-scheduler").await;
             Ok(())
         }

@@ -3,12 +3,12 @@
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// The target limit, if the hard limit allows it.
-const WANTED: u64 = 65536;
+const TARGET_LIMIT: u64 = 65536;
 
-/// Raises the soft limit towards [`WANTED`] and returns the resulting limit.
+/// Raises the soft limit towards [`TARGET_LIMIT`] and returns the resulting limit.
 pub fn raise() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return 1024 };
-    let wanted = WANTED.min(hard);
+    let wanted = TARGET_LIMIT.min(hard);
     if soft >= wanted {
         return soft;
     }

@@ -25,8 +25,8 @@ impl Step {
         }
     }
 
-    pub fn parse(as_str: &str) -> Option<Step> {
-        [Step::Trust, Step::Issue, Step::Finish].into_iter().find(|step| step.as_str() == as_str)
+    pub fn parse(name: &str) -> Option<Step> {
+        [Step::Trust, Step::Issue, Step::Finish].into_iter().find(|step| step.as_str() == name)
     }
 }
 
@@ -76,44 +76,45 @@ impl Rotation {
         trust_fingerprint(&self.bundle(), &self.issuer().repeat(2))
     }
 
-    /// Returns the next state if `wanted` is the next step.
-    pub fn next(&self, wanted: Step) -> Option<Rotation> {
-        let new_key = match (self.step, wanted) {
+    /// Returns the next state if `requested` is the next step.
+    pub fn next(&self, requested: Step) -> Option<Rotation> {
+        let new_key = match (self.step, requested) {
             (Step::Trust, Step::Issue) => self.new_key.clone(),
             (Step::Issue, Step::Finish) => None,
             _ => return None,
         };
-        Some(Rotation { step: wanted, new_key, ..self.clone() })
+        Some(Rotation { step: requested, new_key, ..self.clone() })
     }
 
     /// Returns short hashes of the old and new CA, for display.
     pub fn names(&self) -> (String, String) {
-        let short = |pem: &str| hash(pem).map_or_else(|error| error.to_string(), |digest| digest[..16].to_owned());
-        (short(&self.old), short(&self.new))
+        let short_hash = |pem: &str| hash(pem).map_or_else(|error| error.to_string(), |digest| digest[..16].to_owned());
+        (short_hash(&self.old), short_hash(&self.new))
     }
 }
 
 /// Describes the servers, nodes and ConfigMaps that have not applied a step. Each input pairs a name with its reported
 /// state, if known. The next step may start when the result is empty.
 pub fn waiting(
-    wanted: &str,
+    expected: &str,
     servers: &[(String, Option<String>)],
     nodes: &[(String, Option<String>)],
     bundle: &str,
-    maps: &[(String, Option<String>)],
+    config_maps: &[(String, Option<String>)],
 ) -> Vec<String> {
-    let is_behind = |at: &Option<String>| at.as_deref() != Some(wanted);
-    let servers = servers.iter().filter(|(_, at)| is_behind(at));
+    let is_behind = |reported: &Option<String>| reported.as_deref() != Some(expected);
+    let servers = servers.iter().filter(|(_, reported)| is_behind(reported));
     let servers = servers.map(|(name, _)| format!("server {name} (start it, or remove it: skiff member rm {name})"));
 
-    let nodes = nodes.iter().filter(|(_, at)| is_behind(at));
+    let nodes = nodes.iter().filter(|(_, reported)| is_behind(reported));
     let nodes =
         nodes.map(|(name, _)| format!("node {name} (start its agent, or remove it: kubectl delete node {name})"));
 
     // A missing ConfigMap will be created from the current bundle.
-    let maps = maps.iter().filter(|(_, ca)| ca.as_deref().is_some_and(|ca| ca != bundle));
-    let maps = maps.map(|(namespace, _)| format!("the ConfigMap kube-root-ca.crt in the namespace {namespace}"));
-    servers.chain(nodes).chain(maps).collect()
+    let config_maps = config_maps.iter().filter(|(_, ca)| ca.as_deref().is_some_and(|ca| ca != bundle));
+    let config_maps =
+        config_maps.map(|(namespace, _)| format!("the ConfigMap kube-root-ca.crt in the namespace {namespace}"));
+    servers.chain(nodes).chain(config_maps).collect()
 }
 
 #[cfg(test)]

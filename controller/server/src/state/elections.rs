@@ -27,8 +27,8 @@ impl Elections {
             if state.leader.map(|leader| (leader, state.term)) != former {
                 current.get_or_insert_with(|| {
                     let former = store.members().into_iter().find(|member| Some(member.id) == former.map(|(id, _)| id));
-                    let other = former.as_ref().filter(|member| member.id != store.id());
-                    let silence = other.and_then(|member| store.silence(member.id));
+                    let former_peer = former.as_ref().filter(|member| member.id != store.id());
+                    let silence = former_peer.and_then(|member| store.silence(member.id));
                     let heartbeat_ms = silence.map(|silence| now_ms - silence.as_millis() as i64);
                     let former_leader = former.map(|member| member.name);
                     Election { former_leader, heartbeat_ms, vacant_ms: now_ms, ..Election::default() }

@@ -66,8 +66,8 @@ pub struct KeyRecords {
 impl KeyRecords {
     /// Returns the prefixes that any server encrypts, including the caller's (`own_prefixes`), which may be unreported.
     pub fn prefixes(&self, own_prefixes: &[String]) -> Vec<String> {
-        let named = self.servers.values().flat_map(|held| &held.prefixes).chain(own_prefixes);
-        named.cloned().collect::<BTreeSet<_>>().into_iter().collect()
+        let prefixes = self.servers.values().flat_map(|record| &record.prefixes).chain(own_prefixes);
+        prefixes.cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 
@@ -94,8 +94,8 @@ pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
             let record = MemberId::from_str_radix(member, 16).ok().zip(parse(key, &kv.value));
             records.servers.extend(record);
         } else if let Some((member, id)) = key.strip_prefix(GIVEN).and_then(|rest| rest.split_once('/')) {
-            let named = MemberId::from_str_radix(member, 16).ok().zip(id.parse().ok());
-            records.given.extend(named.zip(parse(key, &kv.value)));
+            let recipient_and_id = MemberId::from_str_radix(member, 16).ok().zip(id.parse().ok());
+            records.given.extend(recipient_and_id.zip(parse(key, &kv.value)));
         }
     }
 

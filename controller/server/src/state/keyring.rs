@@ -33,7 +33,7 @@ impl KeyManager {
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut EncryptionKeys)) -> anyhow::Result<()> {
-        let _one = self.changing.lock();
+        let _guard = self.changing.lock();
         let mut keys = self.ring.keys();
         change(&mut keys);
         self.files.save_encryption_keys(&keys)?;

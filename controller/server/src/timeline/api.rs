@@ -45,7 +45,7 @@ struct Filter {
     watch: bool,
 }
 
-fn list(group: &str, resource: &str, namespace: &str) -> Permission {
+fn list_permission(group: &str, resource: &str, namespace: &str) -> Permission {
     let group = group.into();
     let resource = resource.into();
     let namespace = namespace.into();
@@ -59,14 +59,14 @@ impl ExtraService for TimelineService {
 
     /// The timeline's permissions depend on the query.
     fn required_permission(&self, _: &Method, path: &str) -> Option<Permission> {
-        (path == SERVERS).then(|| list("", "nodes", ""))
+        (path == SERVERS).then(|| list_permission("", "nodes", ""))
     }
 
     fn error_response(&self, status: &Status) -> Response {
         error_response(status)
     }
 
-    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response> {
+    fn handle(&self, request: Request<Body>, permission_check: PermissionCheck) -> BoxFuture<'static, Response> {
         let server = self.0.clone();
         let probe = self.1.clone();
         let (request, _) = request.into_parts();
@@ -74,7 +74,7 @@ impl ExtraService for TimelineService {
         Box::pin(async move {
             let response = match (request.method, request.uri.path()) {
                 (Method::GET, SERVERS) => Ok(Json(probe.report(&server).await).into_response()),
-                (Method::GET, _) => timeline(server, &request.uri, may).await,
+                (Method::GET, _) => timeline(server, &request.uri, permission_check).await,
                 _ => Err(Status::failure(405, "MethodNotAllowed", "this path is read-only; use GET")),
             };
             response.unwrap_or_else(|status| error_response(&status))
@@ -82,9 +82,9 @@ impl ExtraService for TimelineService {
     }
 }
 
-async fn timeline(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> Result<Response, Status> {
+async fn timeline(server: Arc<ServerState>, uri: &Uri, permission_check: PermissionCheck) -> Result<Response, Status> {
     let Query(filter) = Query::try_from_uri(uri).map_err(|error| Status::bad_request(error.body_text()))?;
-    let mut reader = ReportReader { server, filter, may, has_unstored_rates: false };
+    let mut reader = ReportReader { server, filter, permission_check, has_unstored_rates: false };
     if !reader.filter.watch {
         return Ok(Json(reader.read().await?).into_response());
     }
@@ -92,11 +92,11 @@ async fn timeline(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> 
     let changes =
         stored::watch(&reader.server).await.map_err(|error| Status::service_unavailable(error.to_string()))?;
     let first = reader.read().await?;
-    let later = stream::unfold((reader, changes), |(mut reader, mut changes)| async move {
+    let updates = stream::unfold((reader, changes), |(mut reader, mut changes)| async move {
         Some((reader.next_change(&mut changes).await?, (reader, changes)))
     });
 
-    let reports = stream::iter([first]).chain(later.take_until(sleep(WATCH_TIME)));
+    let reports = stream::iter([first]).chain(updates.take_until(sleep(WATCH_TIME)));
     let lines = reports.map(|report| skiff_json::to_string(&report).map(|json| json + "\n"));
     Ok(([(CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
 }
@@ -105,7 +105,7 @@ async fn timeline(server: Arc<ServerState>, uri: &Uri, may: PermissionCheck) -> 
 struct ReportReader {
     server: Arc<ServerState>,
     filter: Filter,
-    may: PermissionCheck,
+    permission_check: PermissionCheck,
     has_unstored_rates: bool,
 }
 
@@ -127,31 +127,31 @@ impl ReportReader {
 
     async fn read(&mut self) -> Result<Report, Status> {
         let server = &self.server;
-        let may = &self.may;
+        let permission_check = &self.permission_check;
         let namespace = self.filter.namespace.as_str();
         let only_namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
 
-        if !may(list("", "pods", namespace)).await {
+        if !permission_check(list_permission("", "pods", namespace)).await {
             let scope =
                 only_namespace.map_or("all namespaces; choose one".into(), |name| format!("the namespace {name:?}"));
             let message = format!("the timeline requires permission to list pods in {scope}");
             return Err(Status::forbidden("", "", "", &message));
         }
 
-        let may_list_nodes = may(list("", "nodes", "")).await;
+        let may_list_nodes = permission_check(list_permission("", "nodes", "")).await;
         // The rates are those of the whole cluster.
-        let has_traffic_access = may(list("networking.k8s.io", "ingresses", "")).await;
+        let has_traffic_access = permission_check(list_permission("networking.k8s.io", "ingresses", "")).await;
 
-        let (revision, found) = stored::read(server, self.filter.after)
+        let (revision, incidents) = stored::read(server, self.filter.after)
             .await
             .map_err(|error| Status::service_unavailable(error.to_string()))?;
         let mut report = Report { now_ms: now_ms(), revision, has_traffic_access, incidents: Vec::new() };
-        for (changed, mut incident) in found.into_iter().rev() {
+        for (mod_revision, mut incident) in incidents.into_iter().rev() {
             if !has_traffic_access {
                 incident.traffic = None;
             } else if incident.awaits_traffic(report.now_ms - STORE_DELAY_MS) {
                 stored::with_traffic(server, |traffic| incident.update_traffic(traffic, report.now_ms));
-                report.revision = report.revision.min(changed - 1);
+                report.revision = report.revision.min(mod_revision - 1);
             }
             report.incidents.extend(incident.restricted(only_namespace, may_list_nodes));
         }

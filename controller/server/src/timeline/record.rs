@@ -36,7 +36,11 @@ pub async fn run(Leader { server, leading, .. }: Leader) -> TaskResult {
     }
 }
 
-fn observing<T>(leading: &LeaderContext, heartbeats: &Heartbeats, work: impl FnOnce(&Observation<'_>) -> T) -> T {
+fn with_observation<T>(
+    leading: &LeaderContext,
+    heartbeats: &Heartbeats,
+    work: impl FnOnce(&Observation<'_>) -> T,
+) -> T {
     let view = leading.view.read();
     let liveness = leading.liveness.borrow().clone();
     let silence_ms = |node: &str| heartbeats.silence(node, Instant::now()).map(|silence| silence.as_millis() as i64);
@@ -50,8 +54,9 @@ async fn record(leading: &LeaderContext, server: &ServerState, outbox: &Outbox) 
     let mut changes = leading.changes.subscribe();
     let ready_ms = now_ms();
     let (_, history) = stored::read(server, 0).await.context("reading the timeline")?;
-    let mut recorder =
-        observing(leading, heartbeats, |at| Recorder::new(history.into_iter().map(|(_, incident)| incident), at));
+    let mut recorder = with_observation(leading, heartbeats, |observation| {
+        Recorder::new(history.into_iter().map(|(_, incident)| incident), observation)
+    });
     if let Some(election) = server.elections.take(leading.term) {
         recorder.elected(&server.options.name, election, ready_ms);
     }
@@ -62,17 +67,21 @@ async fn record(leading: &LeaderContext, server: &ServerState, outbox: &Outbox) 
         tokio::select! {
             received = changes.recv() => match received {
                 Ok(Changes::These(batch)) => {
-                    observing(leading, heartbeats, |at| batch.iter().for_each(|change| recorder.observe(change, at)));
+                    with_observation(leading, heartbeats, |observation| {
+                        batch.iter().for_each(|change| recorder.observe(change, observation));
+                    });
                 }
                 Ok(Changes::Everything) | Err(RecvError::Lagged(_)) => {
                     changes = changes.resubscribe();
-                    observing(leading, heartbeats, |at| recorder.resync(at));
+                    with_observation(leading, heartbeats, |observation| recorder.resync(observation));
                 }
                 Err(RecvError::Closed) => return Ok(()),
             },
             _ = ticks.tick(), if recorder.is_active() => {
-                let tick = |at: &Observation<'_>| stored::with_traffic(server, |traffic| recorder.tick(at, traffic));
-                let writes = observing(leading, heartbeats, tick);
+                let tick = |observation: &Observation<'_>| {
+                    stored::with_traffic(server, |traffic| recorder.tick(observation, traffic))
+                };
+                let writes = with_observation(leading, heartbeats, tick);
                 if !writes.is_empty() {
                     outbox.pending.lock().extend(writes);
                     outbox.filled.notify_one();

@@ -35,7 +35,7 @@ enum Probed {
 impl ServerProbe {
     pub async fn report(&self, server: &ServerState) -> Value {
         let mut cache = self.0.lock().await;
-        if let Some((_, report)) = cache.last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+        if let Some((_, report)) = cache.last.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TIME) {
             return report.clone();
         }
 

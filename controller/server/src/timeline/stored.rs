@@ -16,10 +16,10 @@ pub fn now_ms() -> i64 {
 /// first. It reads local state, so that it works without a quorum.
 pub async fn read(server: &ServerState, after: u64) -> Result<(u64, Vec<(u64, Incident)>), Error> {
     let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
-    let found = server.store.range(request).await?;
-    let changed = found.kvs.iter().filter(|record| record.mod_revision > after);
+    let response = server.store.range(request).await?;
+    let changed = response.kvs.iter().filter(|record| record.mod_revision > after);
     let decoded = changed.filter_map(|record| Some((record.mod_revision, skiff_json::from_slice(&record.value).ok()?)));
-    Ok((found.revision, decoded.collect()))
+    Ok((response.revision, decoded.collect()))
 }
 
 /// Watches for future changes of the incidents.

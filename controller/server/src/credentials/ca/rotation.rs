@@ -25,18 +25,18 @@ fn rejected(reason: impl std::fmt::Display) -> NodeApiError {
     NodeApiError::Rejected(reason.to_string())
 }
 
-fn failed(error: impl std::fmt::Display) -> NodeApiError {
+fn store_error(error: impl std::fmt::Display) -> NodeApiError {
     NodeApiError::Unavailable(format!("querying the store: {error}"))
 }
 
 impl RotationHandler {
-    /// Advances to the `wanted` step, if any, and returns the rotation status. Repeating the current step is a no-op,
-    /// so interrupted commands can be retried. `current` is this server's CA.
-    pub async fn handle(&self, wanted: &str, current: &ClusterCa) -> Result<pb::Rotation, NodeApiError> {
+    /// Advances to the `requested` step, if any, and returns the rotation status. Repeating the current step is a
+    /// no-op, so interrupted commands can be retried. `current` is this server's CA.
+    pub async fn handle(&self, requested: &str, current: &ClusterCa) -> Result<pb::Rotation, NodeApiError> {
         let (stored, revision) = self.step().await?;
-        let rotation = match (Step::parse(wanted), stored) {
-            (None, stored) if wanted.is_empty() => stored,
-            (None, _) => return Err(rejected(format!("{wanted:?} is not a step: use trust, issue or finish"))),
+        let rotation = match (Step::parse(requested), stored) {
+            (None, stored) if requested.is_empty() => stored,
+            (None, _) => return Err(rejected(format!("{requested:?} is not a step: use trust, issue or finish"))),
             (Some(step), Some(stored)) if stored.step == step && step != Step::Finish => Some(stored),
             (Some(Step::Finish), Some(stored)) if stored.step == Step::Finish => Some(stored),
             (Some(Step::Trust), None) => Some(self.write(begin(current.ca().certificate())?, revision).await?),
@@ -71,18 +71,18 @@ impl RotationHandler {
     /// Reads the rotation state and its revision.
     async fn step(&self) -> Result<(Option<Rotation>, u64), NodeApiError> {
         let request = RangeRequest { range: skiff_store::KeyRange::key(STEP), ..Default::default() };
-        let found = self.store.range(request).await.map_err(failed)?.kvs.into_iter().next();
-        let Some(found) = found else { return Ok((None, 0)) };
+        let record = self.store.range(request).await.map_err(store_error)?.kvs.into_iter().next();
+        let Some(record) = record else { return Ok((None, 0)) };
         let rotation =
-            skiff_json::from_slice(&found.value).map_err(|error| rejected(format!("{STEP} in the store: {error}")))?;
-        Ok((Some(rotation), found.mod_revision))
+            skiff_json::from_slice(&record.value).map_err(|error| rejected(format!("{STEP} in the store: {error}")))?;
+        Ok((Some(rotation), record.mod_revision))
     }
 
     /// Writes the next step, unless another command has changed it.
     async fn write(&self, next: Rotation, revision: u64) -> Result<Rotation, NodeApiError> {
         let json = skiff_json::to_vec(&next).map_err(rejected)?;
         let txn = Txn { compare: vec![Compare::mod_revision(STEP, revision)], ..Txn::of(Op::put(STEP, json)) };
-        let response = self.store.txn(txn).await.map_err(failed)?;
+        let response = self.store.txn(txn).await.map_err(store_error)?;
         if !response.succeeded {
             return Err(rejected("another command has just advanced the rotation; check `skiff ca status`"));
         }
@@ -106,11 +106,11 @@ impl RotationHandler {
 
     async fn waiting(&self, stored: &Rotation) -> Result<Vec<String>, NodeApiError> {
         let request = RangeRequest { range: skiff_store::KeyRange::prefix(REPORTS), ..Default::default() };
-        let reports = self.store.range(request).await.map_err(failed)?.kvs;
+        let reports = self.store.range(request).await.map_err(store_error)?.kvs;
         let report = |id| {
             let key = format!("{REPORTS}{id:x}");
-            let found = reports.iter().find(|kv| kv.key == key.as_bytes());
-            found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
+            let record = reports.iter().find(|kv| kv.key == key.as_bytes());
+            record.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
         };
         let servers: Vec<_> =
             self.store.store().members().into_iter().map(|member| (member.name, report(member.id))).collect();
@@ -122,15 +122,15 @@ impl RotationHandler {
 
         let namespaces =
             view.namespaces.iter().filter(|(_, namespace)| namespace.metadata.deletion_timestamp.is_none());
-        let maps: Vec<_> = namespaces
+        let config_maps: Vec<_> = namespaces
             .map(|(namespace, _)| {
-                let map = view.config_maps.get(&Key::new(&namespace.name, CA_MAP));
-                let ca = map.and_then(|map| map.ca.as_deref()).map(str::to_owned);
+                let config_map = view.config_maps.get(&Key::new(&namespace.name, CA_MAP));
+                let ca = config_map.and_then(|config_map| config_map.ca.as_deref()).map(str::to_owned);
                 (namespace.name.clone(), ca)
             })
             .collect();
 
-        Ok(waiting(&stored.stance(), &servers, &nodes, &stored.bundle(), &maps))
+        Ok(waiting(&stored.stance(), &servers, &nodes, &stored.bundle(), &config_maps))
     }
 }
 

@@ -58,14 +58,14 @@ impl KeyStatus {
 }
 
 /// Reads this member's local state.
-fn local(range: KeyRange) -> RangeRequest {
+fn local_read(range: KeyRange) -> RangeRequest {
     RangeRequest { range, serializable: true, ..Default::default() }
 }
 
 /// Returns the stored plan, if any, with its revision.
 async fn read_plan(server: &ServerState) -> anyhow::Result<Option<(KeyPlan, Revision)>> {
-    let found = server.objects.range(local(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
-    found.map(|kv| Ok((skiff_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
+    let record = server.objects.range(local_read(KeyRange::key(PLAN))).await?.kvs.into_iter().next();
+    record.map(|kv| Ok((skiff_json::from_slice(&kv.value)?, kv.mod_revision))).transpose()
 }
 
 /// Returns false if the plan has changed since `revision`.
@@ -81,10 +81,10 @@ fn ids(keys: &[String]) -> anyhow::Result<Vec<String>> {
 
 /// Returns each server's name and report. A server of an older release has no report.
 async fn reports(server: &ServerState) -> anyhow::Result<Vec<(String, Option<String>)>> {
-    let stored = server.store.range(local(KeyRange::prefix(REPORTS))).await?.kvs;
+    let stored = server.store.range(local_read(KeyRange::prefix(REPORTS))).await?.kvs;
     let report = |id| {
-        let found = stored.iter().find(|kv| kv.key == format!("{REPORTS}{id:x}").as_bytes());
-        found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
+        let record = stored.iter().find(|kv| kv.key == format!("{REPORTS}{id:x}").as_bytes());
+        record.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
     };
     Ok(server.store.members().into_iter().map(|member| (member.name, report(member.id))).collect())
 }
@@ -148,7 +148,7 @@ async fn apply(server: &ServerState, keys: &[String], is_planned: bool) -> anyho
         api.token_signer().replace_keys(keys)?;
     }
 
-    let stored = server.store.range(local(KeyRange::key(key.clone()))).await?.kvs;
+    let stored = server.store.range(local_read(KeyRange::key(key.clone()))).await?.kvs;
     if stored.first().is_none_or(|kv| kv.value != report.as_bytes()) {
         server.store.txn(Txn::of(Op::put(key, report))).await?;
     }
@@ -177,7 +177,7 @@ async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Resu
     };
     let current = status(server, &plan).await?;
 
-    let changed = match (method, step, step.strip_prefix("/retire/")) {
+    let next_plan = match (method, step, step.strip_prefix("/retire/")) {
         ("GET", "", _) => return Ok(current),
         // An interrupted command can be repeated without adding another key.
         ("POST", "/rotate", _) if plan.next.is_some() => return Ok(current),
@@ -186,7 +186,7 @@ async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Resu
             KeyPlan { next: Some(skiff_identity::request(None)?.0), ..plan }
         }
         ("POST", _, Some(_)) if plan.previous.is_empty() && plan.next.is_none() => return Ok(current),
-        ("POST", _, Some(kept_key)) if current.is_settled() && kept_key == current.signing => {
+        ("POST", _, Some(retained_key)) if current.is_settled() && retained_key == current.signing => {
             KeyPlan { previous: Vec::new(), ..plan }
         }
         ("POST", _, Some(_)) => {
@@ -195,23 +195,23 @@ async fn perform(server: &ServerState, method: &str, step: &str) -> anyhow::Resu
         _ => return Err(Status::failure(404, "NotFound", "unknown path or method").into()),
     };
 
-    if !write_plan(server, &changed, revision).await? {
+    if !write_plan(server, &next_plan, revision).await? {
         return Err(conflict("another command has just changed the keys; see `skiff token-key status`"));
     }
-    status(server, &changed).await
+    status(server, &next_plan).await
 }
 
 /// Fails if a server would never accept a new key.
 async fn require_support(server: &ServerState) -> anyhow::Result<()> {
-    let older = reports(server).await?.into_iter().filter(|(_, report)| report.is_none());
-    let older: Vec<_> = older.map(|(name, _)| name).collect();
-    if older.is_empty() {
+    let outdated = reports(server).await?.into_iter().filter(|(_, report)| report.is_none());
+    let outdated: Vec<_> = outdated.map(|(name, _)| name).collect();
+    if outdated.is_empty() {
         return Ok(());
     }
     Err(conflict(format!(
         "nothing was changed, because these servers run a release without key rotation or are still starting: {}. \
          Upgrade or remove them first",
-        older.join(", ")
+        outdated.join(", ")
     )))
 }
 
