@@ -9,7 +9,7 @@ fn unsupported() -> Status {
     Status::unimplemented("etcdserver: Skiff's store has no users or roles; clients authenticate by certificate")
 }
 
-macro_rules! refused {
+macro_rules! rejected_methods {
     ($($method:ident, $request:ident, $response:ident, $error:expr;)*) => {
         #[tonic::async_trait]
         impl pb::auth_server::Auth for EtcdApi {
@@ -45,7 +45,7 @@ macro_rules! refused {
     };
 }
 
-refused! {
+rejected_methods! {
     auth_enable, AuthEnableRequest, AuthEnableResponse, error::root_user_missing();
     authenticate, AuthenticateRequest, AuthenticateResponse, error::auth_not_enabled();
     user_add, AuthUserAddRequest, AuthUserAddResponse, unsupported();

@@ -11,9 +11,9 @@ pub fn range(request: &pb::RangeRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(error::empty_key());
     }
-    let is_known = pb::range_request::SortOrder::try_from(request.sort_order).is_ok()
+    let is_sort_valid = pb::range_request::SortOrder::try_from(request.sort_order).is_ok()
         && pb::range_request::SortTarget::try_from(request.sort_target).is_ok();
-    if is_known { Ok(()) } else { Err(error::invalid_sort()) }
+    if is_sort_valid { Ok(()) } else { Err(error::invalid_sort()) }
 }
 
 pub fn put(request: &pb::PutRequest) -> Result<(), Status> {
@@ -35,12 +35,12 @@ pub fn delete(request: &pb::DeleteRangeRequest) -> Result<(), Status> {
 
 /// Validates a transaction and its nested ones, which share the `ops_max` budget.
 pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
-    shape(request, ops_max)?;
-    changes(&request.success)?;
-    changes(&request.failure).map(|_| ())
+    check_structure(request, ops_max)?;
+    collect_changes(&request.success)?;
+    collect_changes(&request.failure).map(|_| ())
 }
 
-fn shape(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
+fn check_structure(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
     use pb::request_op::Request;
 
     let op_count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
@@ -56,7 +56,7 @@ fn shape(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete(request)?,
-            Some(Request::RequestTxn(txn)) => shape(txn, ops_max - op_count)?,
+            Some(Request::RequestTxn(txn)) => check_structure(txn, ops_max - op_count)?,
             // etcd reports an empty operation as a missing key.
             None => return Err(error::key_not_found()),
         }
@@ -72,7 +72,7 @@ struct Changes {
 }
 
 /// Rejects a branch that could change a key twice.
-fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
+fn collect_changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
     use pb::request_op::Request;
 
     let mut combined = Changes::default();
@@ -84,8 +84,8 @@ fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
 
     for op in ops {
         if let Some(Request::RequestTxn(nested)) = &op.request {
-            let mut inner = changes(&nested.success)?;
-            let other = changes(&nested.failure)?;
+            let mut inner = collect_changes(&nested.success)?;
+            let other = collect_changes(&nested.failure)?;
             inner.puts.extend(other.puts);
             inner.deletes.extend(other.deletes);
             let has_duplicate =
@@ -100,9 +100,9 @@ fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
     }
 
     for op in ops {
-        if let Some(Request::RequestPut(request)) = &op.request
-            && (is_covered(&combined.deletes, &request.key) || !combined.puts.insert(request.key.clone()))
-        {
+        let Some(Request::RequestPut(request)) = &op.request else { continue };
+        let is_new_key = combined.puts.insert(request.key.clone());
+        if !is_new_key || is_covered(&combined.deletes, &request.key) {
             return Err(error::duplicate_key());
         }
     }

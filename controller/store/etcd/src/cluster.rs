@@ -48,7 +48,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let request = request.into_inner();
         let id = skiff_store::new_id();
-        let new = Member {
+        let record = Member {
             id,
             name: String::new(),
             peer_addr: address(&request.peer_urls)?,
@@ -57,7 +57,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
             key_hash: String::new(),
         };
 
-        self.store.change_members(MemberChange::Add(new)).await.map_err(error::status)?;
+        self.store.change_members(MemberChange::Add(record)).await.map_err(error::status)?;
 
         let members = self.member_list();
         let member = members.iter().find(|member| member.id == id).cloned();
@@ -77,7 +77,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let request = request.into_inner();
-        let new = Member {
+        let record = Member {
             id: request.id,
             name: String::new(),
             peer_addr: address(&request.peer_urls)?,
@@ -86,7 +86,7 @@ impl pb::cluster_server::Cluster for EtcdApi {
             key_hash: String::new(),
         };
 
-        self.store.change_members(MemberChange::Update(new)).await.map_err(error::status)?;
+        self.store.change_members(MemberChange::Update(record)).await.map_err(error::status)?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: self.member_list() }))
     }
 

@@ -6,10 +6,10 @@ use skiff_proto::etcd::mvccpb;
 use skiff_store::*;
 
 pub fn pair(kv: &KeyValue) -> mvccpb::KeyValue {
-    own_pair(kv.clone())
+    into_pair(kv.clone())
 }
 
-fn own_pair(kv: KeyValue) -> mvccpb::KeyValue {
+fn into_pair(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision as i64,
@@ -122,7 +122,7 @@ impl EtcdApi {
     pub(crate) fn range_response(&self, response: RangeResponse) -> pb::RangeResponse {
         pb::RangeResponse {
             header: self.header_at(response.revision),
-            kvs: response.kvs.into_iter().map(own_pair).collect(),
+            kvs: response.kvs.into_iter().map(into_pair).collect(),
             more: response.more,
             count: response.count as i64,
         }

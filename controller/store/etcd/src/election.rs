@@ -27,7 +27,7 @@ impl EtcdApi {
         let mut last_sent: Option<KeyValue> = None;
         loop {
             let (first, revision) = match self.first(name).await {
-                Ok(found) => found,
+                Ok(oldest) => oldest,
                 Err(error) => return drop(responses.send(Err(error)).await),
             };
             if let Some(kv) = first.filter(|kv| last_sent.as_ref() != Some(kv)) {
@@ -59,9 +59,9 @@ impl pb::election_server::Election for EtcdApi {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let entry = self.enqueue(&name, lease, value).await?;
-        let waiting = WaitGuard::new(self, &entry);
+        let wait_guard = WaitGuard::new(self, &entry);
         self.wait_until_first(&name, &entry).await?;
-        waiting.done();
+        wait_guard.done();
         let leader = pb::LeaderKey { name, key: entry.key, rev: entry.revision as i64, lease: entry.lease };
         Ok(Response::new(pb::CampaignResponse { header: self.header(), leader: Some(leader) }))
     }

@@ -35,10 +35,10 @@ impl EtcdApi {
         &self,
         _: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<pb::HealthCheckResponse>, Status> {
-        Ok(Response::new(self.serving()))
+        Ok(Response::new(self.serving_status()))
     }
 
-    fn serving(&self) -> pb::HealthCheckResponse {
+    fn serving_status(&self) -> pb::HealthCheckResponse {
         use pb::health_check_response::ServingStatus;
         let is_serving = self.store.leadership().borrow().leader.is_some() && self.store.failure().borrow().is_none();
         let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
@@ -65,10 +65,10 @@ impl pb::health_server::Health for EtcdApi {
             let mut failure = api.store.failure();
             let mut last_sent = None;
             loop {
-                let now = api.serving();
-                if last_sent != Some(now.status) {
-                    last_sent = Some(now.status);
-                    if responses.send(Ok(now)).await.is_err() {
+                let response = api.serving_status();
+                if last_sent != Some(response.status) {
+                    last_sent = Some(response.status);
+                    if responses.send(Ok(response)).await.is_err() {
                         return;
                     }
                 }

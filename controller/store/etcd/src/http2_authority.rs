@@ -15,7 +15,7 @@ const FRAME_HEADERS: u8 = 1;
 const FLAG_PADDED: u8 = 0x8;
 const FLAG_PRIORITY: u8 = 0x20;
 /// A first header block longer than this passes through unchanged.
-const HOLD_MAX: usize = 32 << 10;
+const BUFFERED_MAX: usize = 32 << 10;
 /// The index of `:authority` in the static table.
 const AUTHORITY: u64 = 1;
 /// The subset of the Huffman code (RFC 7541, appendix B) used in addresses: for each bit length, the first code and its
@@ -32,52 +32,54 @@ const HUFFMAN_CODE: [(u32, u32, &[u8]); 6] = [
 /// A connection wrapper that fixes the `:authority` of the first request.
 pub struct AuthorityFixer<S> {
     inner: S,
-    /// Buffered input; the first `ready` bytes may be passed on.
-    held: Vec<u8>,
-    ready: usize,
+    /// Buffered input; the first `ready_len` bytes may be passed on.
+    buffered: Vec<u8>,
+    ready_len: usize,
     /// The connection preface has been read.
-    begun: bool,
-    done: bool,
+    has_preface: bool,
+    is_done: bool,
 }
 
 impl<S> AuthorityFixer<S> {
     pub fn new(inner: S) -> Self {
-        AuthorityFixer { inner, held: Vec::new(), ready: 0, begun: false, done: false }
+        AuthorityFixer { inner, buffered: Vec::new(), ready_len: 0, has_preface: false, is_done: false }
     }
 
     /// Releases complete buffered frames, rewriting the first HEADERS frame.
     fn scan(&mut self) {
-        if !self.begun {
-            if self.held.first().is_some_and(|byte| *byte != b'P') {
+        if !self.has_preface {
+            if self.buffered.first().is_some_and(|byte| *byte != b'P') {
                 // This is HTTP/1.
-                self.done = true;
-            } else if self.held.len() >= PREFACE {
-                self.begun = true;
-                self.ready = PREFACE;
+                self.is_done = true;
+            } else if self.buffered.len() >= PREFACE {
+                self.has_preface = true;
+                self.ready_len = PREFACE;
             }
         }
 
-        while self.begun && !self.done {
-            let Some(frame) = self.held.get(self.ready..).filter(|frame| frame.len() >= FRAME_HEADER) else { break };
+        while self.has_preface && !self.is_done {
+            let Some(frame) = self.buffered.get(self.ready_len..).filter(|frame| frame.len() >= FRAME_HEADER) else {
+                break;
+            };
             let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
             if frame[3] == FRAME_HEADERS {
-                if frame.len() < FRAME_HEADER + len && len <= HOLD_MAX {
+                if frame.len() < FRAME_HEADER + len && len <= BUFFERED_MAX {
                     break;
                 }
                 if let Some(fixed) = frame.get(..FRAME_HEADER + len).and_then(without_scheme) {
-                    self.held.splice(self.ready..self.ready + FRAME_HEADER + len, fixed);
+                    self.buffered.splice(self.ready_len..self.ready_len + FRAME_HEADER + len, fixed);
                 }
-                self.done = true;
+                self.is_done = true;
             } else if frame.len() >= FRAME_HEADER + len {
-                self.ready += FRAME_HEADER + len;
+                self.ready_len += FRAME_HEADER + len;
             } else {
                 break;
             }
         }
 
-        if self.done || self.held.len() > 2 * HOLD_MAX {
-            self.done = true;
-            self.ready = self.held.len();
+        if self.is_done || self.buffered.len() > 2 * BUFFERED_MAX {
+            self.is_done = true;
+            self.ready_len = self.buffered.len();
         }
     }
 }
@@ -85,93 +87,99 @@ impl<S> AuthorityFixer<S> {
 /// Rewrites a HEADERS frame without the scheme in its authority. Returns `None` if no change is needed.
 fn without_scheme(frame: &[u8]) -> Option<Vec<u8>> {
     let flags = frame[4];
-    let mut at = FRAME_HEADER;
+    let mut offset = FRAME_HEADER;
     if flags & FLAG_PADDED != 0 {
         return None;
     }
     if flags & FLAG_PRIORITY != 0 {
-        at += 5;
+        offset += 5;
     }
 
-    while at < frame.len() {
-        let first = frame[at];
+    while offset < frame.len() {
+        let first = frame[offset];
         // Indexed field; table size update; literal with indexing; literal without indexing.
-        let ((index, after), is_literal) = match first {
-            b if b & 0x80 != 0 => (number(frame, at, 7)?, false),
-            b if b & 0xe0 == 0x20 => (number(frame, at, 5)?, false),
-            b if b & 0xc0 == 0x40 => (number(frame, at, 6)?, true),
-            _ => (number(frame, at, 4)?, true),
+        let ((index, next_offset), is_literal) = match first {
+            b if b & 0x80 != 0 => (read_integer(frame, offset, 7)?, false),
+            b if b & 0xe0 == 0x20 => (read_integer(frame, offset, 5)?, false),
+            b if b & 0xc0 == 0x40 => (read_integer(frame, offset, 6)?, true),
+            _ => (read_integer(frame, offset, 4)?, true),
         };
-        at = after;
+        offset = next_offset;
         if !is_literal {
             continue;
         }
 
         if index == 0 {
-            at = string(frame, at)?.2;
+            offset = read_string(frame, offset)?.end;
         }
-        let (begin, coded, end) = string(frame, at)?;
+        let StringLiteral { start, end, is_huffman_coded } = read_string(frame, offset)?;
         if index == AUTHORITY {
-            let value = frame.get(begin..end)?;
-            let value = if coded { cut_scheme(&decode(value)?)? } else { cut_scheme(value)? };
-            let mut fixed = frame[..at].to_vec();
+            let value = frame.get(start..end)?;
+            let value = if is_huffman_coded { strip_scheme(&decode(value)?)? } else { strip_scheme(value)? };
+            let mut fixed = frame[..offset].to_vec();
             push_string(&mut fixed, false, &value);
             fixed.extend_from_slice(&frame[end..]);
             let len = (fixed.len() - FRAME_HEADER) as u32;
             fixed[..3].copy_from_slice(&len.to_be_bytes()[1..]);
             return Some(fixed);
         }
-        at = end;
+        offset = end;
     }
     None
 }
 
 /// Decodes an HPACK integer with a `bits`-bit prefix. Returns it and the end offset.
-fn number(frame: &[u8], mut at: usize, bits: u32) -> Option<(u64, usize)> {
+fn read_integer(frame: &[u8], mut offset: usize, bits: u32) -> Option<(u64, usize)> {
     let mask = (1u64 << bits) - 1;
-    let mut value = u64::from(*frame.get(at)?) & mask;
-    at += 1;
+    let mut value = u64::from(*frame.get(offset)?) & mask;
+    offset += 1;
     if value < mask {
-        return Some((value, at));
+        return Some((value, offset));
     }
 
     for shift in (0..28).step_by(7) {
-        let byte = u64::from(*frame.get(at)?);
-        at += 1;
+        let byte = u64::from(*frame.get(offset)?);
+        offset += 1;
         value += (byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return Some((value, at));
+            return Some((value, offset));
         }
     }
 
     None
 }
 
-/// Returns a string's start offset, whether it is Huffman-coded, and its end offset.
-fn string(frame: &[u8], at: usize) -> Option<(usize, bool, usize)> {
-    let is_huffman_coded = frame.get(at)? & 0x80 != 0;
-    let (len, begin) = number(frame, at, 7)?;
-    let end = begin + len as usize;
-    (end <= frame.len()).then_some((begin, is_huffman_coded, end))
+/// The position and encoding of an HPACK string in a frame.
+struct StringLiteral {
+    start: usize,
+    end: usize,
+    is_huffman_coded: bool,
 }
 
-fn push_string(to: &mut Vec<u8>, is_huffman_coded: bool, value: &[u8]) {
+fn read_string(frame: &[u8], offset: usize) -> Option<StringLiteral> {
+    let is_huffman_coded = frame.get(offset)? & 0x80 != 0;
+    let (len, start) = read_integer(frame, offset, 7)?;
+    let end = start + len as usize;
+    (end <= frame.len()).then_some(StringLiteral { start, end, is_huffman_coded })
+}
+
+fn push_string(output: &mut Vec<u8>, is_huffman_coded: bool, value: &[u8]) {
     let flag = if is_huffman_coded { 0x80 } else { 0 };
     if value.len() < 0x7f {
-        to.push(flag | value.len() as u8);
+        output.push(flag | value.len() as u8);
     } else {
-        to.push(flag | 0x7f);
+        output.push(flag | 0x7f);
         let mut rest = value.len() - 0x7f;
         while rest >= 0x80 {
-            to.push(rest as u8 | 0x80);
+            output.push(rest as u8 | 0x80);
             rest >>= 7;
         }
-        to.push(rest as u8);
+        output.push(rest as u8);
     }
-    to.extend_from_slice(value);
+    output.extend_from_slice(value);
 }
 
-fn cut_scheme(value: &[u8]) -> Option<Vec<u8>> {
+fn strip_scheme(value: &[u8]) -> Option<Vec<u8>> {
     let rest = value.strip_prefix(b"http://").or_else(|| value.strip_prefix(b"https://"))?;
     Some(rest.strip_suffix(b"/").unwrap_or(rest).to_vec())
 }
@@ -180,43 +188,43 @@ fn cut_scheme(value: &[u8]) -> Option<Vec<u8>> {
 fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bits = 0u32;
-    let mut count = 0u32;
-    let next = |bits: u32, count: u32| {
-        HUFFMAN_CODE.iter().filter(|(len, ..)| *len <= count).find_map(|(len, first, characters)| {
-            let at = (bits >> (count - len)).checked_sub(*first)?;
-            characters.get(at as usize).map(|character| (*len, *character))
+    let mut bit_count = 0u32;
+    let next_symbol = |bits: u32, bit_count: u32| {
+        HUFFMAN_CODE.iter().filter(|(len, ..)| *len <= bit_count).find_map(|(len, first, characters)| {
+            let index = (bits >> (bit_count - len)).checked_sub(*first)?;
+            characters.get(index as usize).map(|character| (*len, *character))
         })
     };
 
     for byte in coded {
         bits = bits << 8 | u32::from(*byte);
-        count += 8;
-        while let Some((len, character)) = next(bits, count) {
+        bit_count += 8;
+        while let Some((len, character)) = next_symbol(bits, bit_count) {
             text.push(character);
-            count -= len;
-            bits &= (1 << count) - 1;
+            bit_count -= len;
+            bits &= (1 << bit_count) - 1;
         }
-        if count > 14 {
+        if bit_count > 14 {
             return None;
         }
     }
 
     // Less than a byte of ones is padding.
-    (count < 8 && bits == (1 << count) - 1).then_some(text)
+    (bit_count < 8 && bits == (1 << bit_count) - 1).then_some(text)
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            if this.ready > 0 {
-                let count = this.ready.min(buffer.remaining());
-                buffer.put_slice(&this.held[..count]);
-                this.held.drain(..count);
-                this.ready -= count;
+            if this.ready_len > 0 {
+                let count = this.ready_len.min(buffer.remaining());
+                buffer.put_slice(&this.buffered[..count]);
+                this.buffered.drain(..count);
+                this.ready_len -= count;
                 return Poll::Ready(Ok(()));
             }
-            if this.done {
+            if this.is_done {
                 return Pin::new(&mut this.inner).poll_read(context, buffer);
             }
 
@@ -224,15 +232,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
             let mut read = ReadBuf::new(&mut bytes);
             ready!(Pin::new(&mut this.inner).poll_read(context, &mut read))?;
             if read.filled().is_empty() {
-                this.done = true;
-                this.ready = this.held.len();
-                if this.ready == 0 {
+                this.is_done = true;
+                this.ready_len = this.buffered.len();
+                if this.ready_len == 0 {
                     return Poll::Ready(Ok(()));
                 }
                 continue;
             }
 
-            this.held.extend_from_slice(read.filled());
+            this.buffered.extend_from_slice(read.filled());
             this.scan();
         }
     }

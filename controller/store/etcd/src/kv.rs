@@ -21,20 +21,20 @@ impl EtcdApi {
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let request = request.into_inner();
         check::range(&request)?;
-        let found = self.store.range(convert::range(request)).await.map_err(error::status)?;
-        Ok(Response::new(self.range_response(found)))
+        let response = self.store.range(convert::range(request)).await.map_err(error::status)?;
+        Ok(Response::new(self.range_response(response)))
     }
 
     pub(crate) async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let request = request.into_inner();
         check::put(&request)?;
         self.check_size(&request)?;
-        let done = self.store.txn(Txn::of(Op::Put(convert::put(request)))).await.map_err(error::status)?;
-        let prev_kv = match done.responses.first() {
+        let response = self.store.txn(Txn::of(Op::Put(convert::put(request)))).await.map_err(error::status)?;
+        let prev_kv = match response.responses.first() {
             Some(OpResponse::Put { prev }) => prev.as_deref().map(convert::pair),
             _ => None,
         };
-        Ok(Response::new(pb::PutResponse { header: self.header_at(done.revision), prev_kv }))
+        Ok(Response::new(pb::PutResponse { header: self.header_at(response.revision), prev_kv }))
     }
 
     pub(crate) async fn delete_range(
@@ -43,12 +43,12 @@ impl EtcdApi {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let request = request.into_inner();
         check::delete(&request)?;
-        let done = self.store.txn(Txn::of(Op::Delete(convert::delete(request)))).await.map_err(error::status)?;
-        let (deleted, prev_kvs) = match done.responses.first() {
+        let response = self.store.txn(Txn::of(Op::Delete(convert::delete(request)))).await.map_err(error::status)?;
+        let (deleted, prev_kvs) = match response.responses.first() {
             Some(OpResponse::Delete { deleted, prev }) => (*deleted, prev.iter().map(|kv| convert::pair(kv)).collect()),
             _ => (0, Vec::new()),
         };
-        let header = self.header_at(done.revision);
+        let header = self.header_at(response.revision);
         Ok(Response::new(pb::DeleteRangeResponse { header, deleted: deleted as i64, prev_kvs }))
     }
 
@@ -56,8 +56,8 @@ impl EtcdApi {
         let request = request.into_inner();
         check::txn(&request, self.settings.txn_ops_max)?;
         self.check_size(&request)?;
-        let done = self.store.txn(convert::txn(request)).await.map_err(error::status)?;
-        Ok(Response::new(self.txn_response(done)))
+        let response = self.store.txn(convert::txn(request)).await.map_err(error::status)?;
+        Ok(Response::new(self.txn_response(response)))
     }
 
     pub(crate) async fn compact(

@@ -31,8 +31,8 @@ impl pb::lease_server::Lease for EtcdApi {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let done = self.store.revoke_lease(request.into_inner().id).await.map_err(error::status)?;
-        Ok(Response::new(pb::LeaseRevokeResponse { header: self.header_at(done.revision) }))
+        let response = self.store.revoke_lease(request.into_inner().id).await.map_err(error::status)?;
+        Ok(Response::new(pb::LeaseRevokeResponse { header: self.header_at(response.revision) }))
     }
 
     type LeaseKeepAliveStream = ReceiverStream<Result<pb::LeaseKeepAliveResponse, Status>>;

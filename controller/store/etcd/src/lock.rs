@@ -12,9 +12,9 @@ impl pb::lock_server::Lock for EtcdApi {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let pb::LockRequest { name, lease } = request.into_inner();
         let entry = self.enqueue(&name, lease, Default::default()).await?;
-        let waiting = WaitGuard::new(self, &entry);
+        let wait_guard = WaitGuard::new(self, &entry);
         self.wait_until_first(&name, &entry).await?;
-        waiting.done();
+        wait_guard.done();
         Ok(Response::new(pb::LockResponse { header: self.header(), key: entry.key }))
     }
 
@@ -23,7 +23,7 @@ impl pb::lock_server::Lock for EtcdApi {
         if key.is_empty() {
             return Err(error::empty_key());
         }
-        let done = self.store.txn(Txn::of(Op::delete(key))).await.map_err(error::status)?;
-        Ok(Response::new(pb::UnlockResponse { header: self.header_at(done.revision) }))
+        let response = self.store.txn(Txn::of(Op::delete(key))).await.map_err(error::status)?;
+        Ok(Response::new(pb::UnlockResponse { header: self.header_at(response.revision) }))
     }
 }

@@ -24,14 +24,14 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
         let request = request.into_inner();
-        let wanted = request.alarm();
+        let requested_type = request.alarm();
 
         self.store.barrier().await.map_err(error::status)?;
-        let fits = |alarm: &Alarm| {
+        let is_match = |alarm: &Alarm| {
             (request.member_id == 0 || alarm.member == request.member_id)
-                && (wanted == pb::AlarmType::None || alarm_type(alarm.kind) == wanted)
+                && (requested_type == pb::AlarmType::None || alarm_type(alarm.kind) == requested_type)
         };
-        let matching: Vec<_> = self.store.alarms().into_iter().filter(fits).collect();
+        let matching: Vec<_> = self.store.alarms().into_iter().filter(is_match).collect();
 
         let alarms = match request.action() {
             AlarmAction::Get => matching,
@@ -42,7 +42,7 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
                 matching
             }
             AlarmAction::Activate => {
-                let kind = match wanted {
+                let kind = match requested_type {
                     pb::AlarmType::None => return Ok(Response::new(pb::AlarmResponse::default())),
                     pb::AlarmType::Nospace => AlarmKind::NoSpace,
                     pb::AlarmType::Corrupt => AlarmKind::Corrupt,
@@ -96,12 +96,12 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let revision = request.into_inner().revision.max(0) as u64;
-        let (hash, compacted, at) = self.store.hash_kv(revision).await.map_err(error::status)?;
+        let (hash, compacted, hash_revision) = self.store.hash_kv(revision).await.map_err(error::status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header(),
             hash,
             compact_revision: compacted as i64,
-            hash_revision: at as i64,
+            hash_revision: hash_revision as i64,
         }))
     }
 

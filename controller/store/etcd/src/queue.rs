@@ -50,19 +50,19 @@ impl EtcdApi {
             failure: vec![Op::get(key.clone())],
             fence: None,
         };
-        let done = self.store.txn(txn).await.map_err(error::status)?;
+        let response = self.store.txn(txn).await.map_err(error::status)?;
 
-        let revision = match done.responses.first() {
-            Some(OpResponse::Range(found)) => match found.kvs.first() {
+        let revision = match response.responses.first() {
+            Some(OpResponse::Range(range_response)) => match range_response.kvs.first() {
                 Some(kv) => {
                     if kv.value != value {
                         self.proclaim_at(&key, kv.create_revision, value).await?;
                     }
                     kv.create_revision
                 }
-                None => done.revision,
+                None => response.revision,
             },
-            _ => done.revision,
+            _ => response.revision,
         };
         Ok(QueueEntry { key, revision, lease })
     }
@@ -70,7 +70,7 @@ impl EtcdApi {
     /// Waits until the entry is first. Fails if it is deleted meanwhile.
     pub(crate) async fn wait_until_first(&self, name: &[u8], entry: &QueueEntry) -> Result<(), Status> {
         loop {
-            let before = RangeRequest {
+            let predecessor_request = RangeRequest {
                 range: KeyRange::prefix(prefix(name)),
                 limit: 1,
                 sort: SortTarget::CreateRevision,
@@ -78,9 +78,9 @@ impl EtcdApi {
                 bounds: Bounds { max_create: entry.revision - 1, ..Default::default() },
                 ..Default::default()
             };
-            let found = self.store.range(before).await.map_err(error::status)?;
-            let Some(last) = found.kvs.first() else { break };
-            self.wait_for_deletion(&last.key, found.revision).await?;
+            let range_response = self.store.range(predecessor_request).await.map_err(error::status)?;
+            let Some(predecessor) = range_response.kvs.first() else { break };
+            self.wait_for_deletion(&predecessor.key, range_response.revision).await?;
         }
 
         let own_range = RangeRequest { range: KeyRange::key(entry.key.clone()), ..Default::default() };
@@ -107,8 +107,9 @@ impl EtcdApi {
 
     /// Updates an entry's value. Returns false if the entry was deleted or recreated.
     pub(crate) async fn proclaim_at(&self, key: &Bytes, revision: Revision, value: Bytes) -> Result<bool, Status> {
-        let found = self.store.range(RangeRequest { range: KeyRange::key(key.clone()), ..Default::default() }).await;
-        let lease = found.map_err(error::status)?.kvs.first().map_or(0, |kv| kv.lease);
+        let range_response =
+            self.store.range(RangeRequest { range: KeyRange::key(key.clone()), ..Default::default() }).await;
+        let lease = range_response.map_err(error::status)?.kvs.first().map_or(0, |kv| kv.lease);
         let put = Put { key: key.clone(), value, lease, ..Default::default() };
         let txn = Txn { compare: vec![created_at(key, revision)], success: vec![Op::Put(put)], ..Default::default() };
         Ok(self.store.txn(txn).await.map_err(error::status)?.succeeded)
@@ -132,8 +133,8 @@ impl EtcdApi {
             sort: SortTarget::CreateRevision,
             ..Default::default()
         };
-        let found = self.store.range(request).await.map_err(error::status)?;
-        Ok((found.kvs.first().cloned(), found.revision))
+        let range_response = self.store.range(request).await.map_err(error::status)?;
+        Ok((range_response.kvs.first().cloned(), range_response.revision))
     }
 }
 

@@ -65,11 +65,14 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
             _ = stopped.wait_for(|is_stopped| *is_stopped) => return Ok(()),
         };
         match accepted {
-            Ok((stream, from)) => {
-                let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
+            Ok((stream, peer)) => {
+                let Some(slot) = limiter.try_acquire(source_of(peer.ip())) else { continue };
                 let _ = stream.set_nodelay(true);
-                let served = connection(stream, from, tls.clone(), services.clone());
-                connections.spawn(async move { drop((served.await, slot)) });
+                let served = connection(stream, peer, tls.clone(), services.clone());
+                connections.spawn(async move {
+                    served.await;
+                    drop(slot);
+                });
             }
             Err(error) => {
                 // Most likely out of file descriptors, which frees up as connections close.
@@ -82,7 +85,7 @@ pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<Cl
 
 async fn connection(
     stream: tokio::net::TcpStream,
-    from: std::net::SocketAddr,
+    peer: std::net::SocketAddr,
     tls: Option<TlsAcceptor>,
     services: Services,
 ) {
@@ -105,8 +108,8 @@ async fn connection(
                     drop(builder.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), services).await)
                 }
                 // Logged because the client sees only a closed connection.
-                Ok(Err(error)) => tracing::warn!("the TLS handshake with the client at {from} failed: {error}"),
-                Err(_) => tracing::debug!("the TLS handshake with the client at {from} timed out"),
+                Ok(Err(error)) => tracing::warn!("the TLS handshake with the client at {peer} failed: {error}"),
+                Err(_) => tracing::debug!("the TLS handshake with the client at {peer} timed out"),
             }
         }
     }
@@ -143,7 +146,7 @@ fn acceptor(tls: &ClientTls) -> anyhow::Result<TlsAcceptor> {
 /// All services. The most frequent calls are matched directly by path, the others by a router.
 #[derive(Clone)]
 struct Services {
-    others: axum::Router,
+    router: axum::Router,
     api: EtcdApi,
     /// Maximum message size in bytes.
     limit: usize,
@@ -152,7 +155,7 @@ struct Services {
 impl Services {
     fn new(api: EtcdApi) -> Self {
         let limit = api.settings.request_bytes_max + OVERHEAD_BYTES;
-        let others = Routes::from(probes(api.clone()))
+        let router = Routes::from(probes(api.clone()))
             .add_service(HealthServer::new(api.clone()))
             .add_service(pb::lease_server::LeaseServer::new(api.clone()))
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()))
@@ -163,7 +166,7 @@ impl Services {
             .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
             .prepare()
             .into_axum_router();
-        Services { others, api, limit }
+        Services { router, api, limit }
     }
 }
 
@@ -198,7 +201,7 @@ impl hyper::service::Service<http::Request<Incoming>> for Services {
                 Box::pin(std::future::ready(Ok(reply)))
             }
             _ => {
-                let reply = self.others.clone().call(request);
+                let reply = self.router.clone().call(request);
                 let general = |body| ResponseBody::General(tonic::body::Body::new(body));
                 Box::pin(async move { reply.await.map(|response| response.map(general)) })
             }

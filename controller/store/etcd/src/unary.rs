@@ -41,13 +41,13 @@ where
     };
 
     match handled.await {
-        Ok(reply) => {
-            let reply = reply.into_inner();
-            let len = reply.encoded_len();
+        Ok(reply_message) => {
+            let reply_message = reply_message.into_inner();
+            let len = reply_message.encoded_len();
             let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + len);
             bytes.put_u8(0);
             bytes.put_u32(len as u32);
-            reply.encode_raw(&mut bytes);
+            reply_message.encode_raw(&mut bytes);
 
             let mut response = http::Response::new(ResponseBody::Unary { message: Some(bytes.freeze()), ended: false });
             let grpc = HeaderValue::from_static("application/grpc");

@@ -26,12 +26,12 @@ pub struct EventFilter {
 }
 
 impl EventFilter {
-    fn wants(&self, event: &Event) -> bool {
-        let kind = match event.kind {
+    fn matches(&self, event: &Event) -> bool {
+        let is_kind_selected = match event.kind {
             EventKind::Put => self.puts,
             EventKind::Delete => self.deletes,
         };
-        kind && event.kv.mod_revision >= self.from
+        is_kind_selected && event.kv.mod_revision >= self.from
     }
 }
 
@@ -42,9 +42,9 @@ pub fn header(header: &ResponseHeader) -> Vec<u8> {
     bytes
 }
 
-/// Encodes the id field of a response, and the fragment flag if more follow. Uses `space` to avoid allocating.
-pub fn watch_id(id: i64, is_fragment: bool, space: &mut [u8; 16]) -> &[u8] {
-    let mut rest = &mut space[..];
+/// Encodes the id field of a response, and the fragment flag if more follow. Uses `buffer` to avoid allocating.
+pub fn watch_id(id: i64, is_fragment: bool, buffer: &mut [u8; 16]) -> &[u8] {
+    let mut rest = &mut buffer[..];
     if id != 0 {
         encode_key(WATCH_ID, WireType::Varint, &mut rest);
         encode_varint(id as u64, &mut rest);
@@ -54,9 +54,9 @@ pub fn watch_id(id: i64, is_fragment: bool, space: &mut [u8; 16]) -> &[u8] {
         encode_varint(1, &mut rest);
     }
 
-    let left = rest.len();
-    let used = space.len() - left;
-    &space[..used]
+    let unused = rest.len();
+    let used = buffer.len() - unused;
+    &buffer[..used]
 }
 
 fn push(event: &Event, prev_kv: bool, bytes: &mut BytesMut) {
@@ -85,22 +85,22 @@ impl<'n> Events<'n> {
     /// The encoded events that match a filter; empty if there are none.
     pub fn of(&mut self, filter: EventFilter) -> &Bytes {
         let filter = EventFilter { from: if filter.from <= self.first { 0 } else { filter.from }, ..filter };
-        let i = match self.cache.iter().position(|(cache, _)| *cache == filter) {
+        let i = match self.cache.iter().position(|(cached, _)| *cached == filter) {
             Some(i) => i,
             None => {
-                self.cache.push((filter, self.make(filter)));
+                self.cache.push((filter, self.encode_matching(filter)));
                 self.cache.len() - 1
             }
         };
         &self.cache[i].1
     }
 
-    fn make(&self, filter: EventFilter) -> Bytes {
+    fn encode_matching(&self, filter: EventFilter) -> Bytes {
         let is_unfiltered = filter.puts && filter.deletes && filter.from == 0;
         let encode = |published: &PublishedEvents| {
             let mut bytes = BytesMut::new();
-            let wanted = published.events.iter().filter(|event| filter.wants(event));
-            for event in wanted {
+            let matching = published.events.iter().filter(|event| filter.matches(event));
+            for event in matching {
                 push(event, filter.prev_kv, &mut bytes);
             }
             bytes.freeze()
@@ -132,8 +132,8 @@ impl<'n> Events<'n> {
         let mut part = BytesMut::new();
         let mut event = BytesMut::new();
 
-        for wanted in self.batches.iter().flat_map(|batch| &batch.events).filter(|event| filter.wants(event)) {
-            push(wanted, filter.prev_kv, &mut event);
+        for matching in self.batches.iter().flat_map(|batch| &batch.events).filter(|event| filter.matches(event)) {
+            push(matching, filter.prev_kv, &mut event);
             if !part.is_empty() && part.len() + event.len() > bytes_max {
                 parts.push(part.split().freeze());
             }

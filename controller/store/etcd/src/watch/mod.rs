@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
-use writer::{StreamWriter, outlet};
+use writer::StreamWriter;
 
 /// Limits on the events and bytes batched into one response.
 const EVENTS_PER_RESPONSE: usize = 1000;
@@ -51,23 +51,23 @@ pub fn serve(
         return error::no_leader().into_http();
     }
 
-    let (outlet, pieces) = outlet();
+    let (writer, body) = writer::channel();
     let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
     let requests = Streaming::new_request(decoder, request.into_body(), None, Some(request_bytes_max));
     let session = Session {
         api,
-        outlet,
+        writer,
         feed: None,
         registered: HashMap::new(),
         live: HashMap::new(),
-        catching: VecDeque::new(),
-        due: BTreeSet::new(),
+        catching_up: VecDeque::new(),
+        progress_due: BTreeSet::new(),
         progress_requests: Vec::new(),
-        next: 0,
+        next_id: 0,
     };
     tokio::spawn(session.run(requests, needs_leader));
 
-    let mut response = http::Response::new(tonic::body::Body::new(pieces));
+    let mut response = http::Response::new(tonic::body::Body::new(body));
     let grpc = http::HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(http::header::CONTENT_TYPE, grpc);
     response
@@ -76,26 +76,26 @@ pub fn serve(
 /// One stream.
 struct Session {
     api: EtcdApi,
-    outlet: StreamWriter,
+    writer: StreamWriter,
     /// Created with the first watch, and recreated after lagging.
     feed: Option<Feed>,
     registered: HashMap<i64, WatchEntry>,
     /// Groups that receive events from the feed.
     live: HashMap<RangeToken, Group>,
     /// Groups that are still replaying history.
-    catching: VecDeque<Group>,
+    catching_up: VecDeque<Group>,
     /// Progress notification deadlines, with their watch ids.
-    due: BTreeSet<(Instant, i64)>,
+    progress_due: BTreeSet<(Instant, i64)>,
     /// Revisions of pending progress requests, which complete when all watches reach them.
     progress_requests: Vec<Revision>,
-    next: i64,
+    next_id: i64,
 }
 
 /// Bookkeeping for one watch.
 struct WatchEntry {
     /// None while it catches up.
     token: Option<RangeToken>,
-    due: Option<Instant>,
+    progress_due: Option<Instant>,
 }
 
 /// The watches of one range.
@@ -117,10 +117,10 @@ struct Disconnected;
 
 impl Session {
     async fn run(mut self, requests: Streaming<pb::WatchRequest>, needs_leader: bool) {
-        let lost = leader_lost(self.api.store.clone(), needs_leader);
+        let leader_loss = leader_lost(self.api.store.clone(), needs_leader);
         // Reports the loss of the leader. A disconnected client needs no error.
-        if let Ok(()) = self.serve(requests, lost).await {
-            self.outlet.fail(error::no_leader()).await;
+        if let Ok(()) = self.serve(requests, leader_loss).await {
+            self.writer.fail(error::no_leader()).await;
         }
     }
 
@@ -128,26 +128,26 @@ impl Session {
     async fn serve(
         &mut self,
         mut requests: Streaming<pb::WatchRequest>,
-        lost: impl Future<Output = ()>,
+        leader_loss: impl Future<Output = ()>,
     ) -> Result<(), Disconnected> {
-        tokio::pin!(lost);
-        let client = self.outlet.client();
+        tokio::pin!(leader_loss);
+        let client = self.writer.client();
 
         loop {
-            let due = self.due.first().map(|(at, _)| *at);
+            let due = self.progress_due.first().map(|(deadline, _)| *deadline);
             tokio::select! {
                 request = requests.message() => match request {
                     Ok(Some(request)) => self.request(request).await?,
                     _ => {
-                        let _ = self.outlet.flush().await;
+                        let _ = self.writer.flush().await;
                         return Err(Disconnected);
                     }
                 },
-                parcel = feed_batch(self.feed.as_mut()) => self.take(parcel).await?,
-                () = std::future::ready(()), if !self.catching.is_empty() => self.catch_up().await?,
+                batch = feed_batch(self.feed.as_mut()) => self.handle_batches(batch).await?,
+                () = std::future::ready(()), if !self.catching_up.is_empty() => self.catch_up().await?,
                 () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.send_progress().await?,
                 () = client.closed() => return Err(Disconnected),
-                () = &mut lost => return Ok(()),
+                () = &mut leader_loss => return Ok(()),
             }
 
             self.handle_progress_requests().await?;
@@ -167,15 +167,15 @@ impl Session {
     }
 
     fn send(&mut self, response: &pb::WatchResponse) {
-        self.outlet.message(&[&response.encode_to_vec()]);
+        self.writer.message(&[&response.encode_to_vec()]);
     }
 
     async fn flush_if_full(&mut self) -> Result<(), Disconnected> {
-        if self.outlet.flush_if_full().await { Ok(()) } else { Err(Disconnected) }
+        if self.writer.flush_if_full().await { Ok(()) } else { Err(Disconnected) }
     }
 
     async fn flush(&mut self) -> Result<(), Disconnected> {
-        if self.outlet.flush().await { Ok(()) } else { Err(Disconnected) }
+        if self.writer.flush().await { Ok(()) } else { Err(Disconnected) }
     }
 
     fn reject(&mut self, reason: String) {
@@ -194,11 +194,11 @@ impl Session {
     fn create(&mut self, create: pb::WatchCreateRequest) {
         let id = match create.watch_id {
             0 => {
-                while self.registered.contains_key(&self.next) {
-                    self.next += 1;
+                while self.registered.contains_key(&self.next_id) {
+                    self.next_id += 1;
                 }
-                self.next += 1;
-                self.next - 1
+                self.next_id += 1;
+                self.next_id - 1
             }
             id if self.registered.contains_key(&id) => {
                 return self.reject(format!("etcdserver: mvcc: duplicate watch ID {id} provided on the WatchStream"));
@@ -231,15 +231,15 @@ impl Session {
         };
 
         let due = create.progress_notify.then(|| Instant::now() + self.api.settings.progress_every);
-        self.due.extend(due.map(|at| (at, id)));
-        self.registered.insert(id, WatchEntry { token: None, due });
+        self.progress_due.extend(due.map(|deadline| (deadline, id)));
+        self.registered.insert(id, WatchEntry { token: None, progress_due: due });
         let watch = Watch { id, filter, fragment: create.fragment };
-        self.catching.push_back(Group { range, next: from, watches: vec![watch] });
+        self.catching_up.push_back(Group { range, next: from, watches: vec![watch] });
     }
 
     fn cancel(&mut self, id: i64) {
         let Some(registered) = self.registered.remove(&id) else { return };
-        self.unschedule_progress(registered.due, id);
+        self.unschedule_progress(registered.progress_due, id);
 
         match registered.token {
             Some(token) => {
@@ -253,10 +253,10 @@ impl Session {
                 }
             }
             None => {
-                for group in self.catching.iter_mut() {
+                for group in self.catching_up.iter_mut() {
                     group.watches.retain(|watch| watch.id != id);
                 }
-                self.catching.retain(|group| !group.watches.is_empty());
+                self.catching_up.retain(|group| !group.watches.is_empty());
             }
         }
 
@@ -265,16 +265,21 @@ impl Session {
     }
 
     fn unschedule_progress(&mut self, due: Option<Instant>, id: i64) {
-        if let Some(at) = due {
-            self.due.remove(&(at, id));
+        if let Some(deadline) = due {
+            self.progress_due.remove(&(deadline, id));
         }
     }
 
     /// Cancels watches because of a store error.
-    async fn end(&mut self, watches: Vec<Watch>, oldest: Revision, status: &Status) -> Result<(), Disconnected> {
+    async fn cancel_watches(
+        &mut self,
+        watches: Vec<Watch>,
+        oldest: Revision,
+        status: &Status,
+    ) -> Result<(), Disconnected> {
         for watch in watches {
             if let Some(registered) = self.registered.remove(&watch.id) {
-                self.unschedule_progress(registered.due, watch.id);
+                self.unschedule_progress(registered.progress_due, watch.id);
             }
             let header = self.api.header();
             self.send(&pb::WatchResponse {
@@ -291,7 +296,7 @@ impl Session {
     }
 
     /// Processes a feed batch and any others that are ready.
-    async fn take(&mut self, first: Result<FeedBatch, WatchError>) -> Result<(), Disconnected> {
+    async fn handle_batches(&mut self, first: Result<FeedBatch, WatchError>) -> Result<(), Disconnected> {
         let first = match first {
             Ok(feed_batch) => feed_batch,
             Err(WatchError::Lagged { delivered }) => {
@@ -304,7 +309,7 @@ impl Session {
         let mut next = Some(first);
         while let Some(feed_batch) = next {
             let mut batches: Vec<(RangeToken, Vec<Arc<PublishedEvents>>)> = Vec::new();
-            let mut places: HashMap<RangeToken, usize> = HashMap::new();
+            let mut positions: HashMap<RangeToken, usize> = HashMap::new();
             let mut events = 0;
             let mut bytes = 0;
             next = Some(feed_batch);
@@ -312,11 +317,11 @@ impl Session {
                 for (token, published) in feed_batch {
                     events += published.events.len();
                     bytes += published.events.iter().map(|event| event.kv.value.len()).sum::<usize>();
-                    let place = *places.entry(token).or_insert_with(|| {
+                    let position = *positions.entry(token).or_insert_with(|| {
                         batches.push((token, Vec::new()));
                         batches.len() - 1
                     });
-                    batches[place].1.push(published);
+                    batches[position].1.push(published);
                 }
 
                 let is_full = events >= EVENTS_PER_RESPONSE || bytes >= BYTES_PER_RESPONSE;
@@ -350,23 +355,23 @@ impl Session {
         let head = self.api.header_at(revision).map(|header| encode::header(&header)).unwrap_or_default();
         let bytes_max = self.api.settings.request_bytes_max;
         let mut events = Events::new(batches);
-        let mut space = [0; 16];
+        let mut id_buffer = [0; 16];
 
         for watch in &group.watches {
-            let wanted = events.of(watch.filter);
-            if wanted.is_empty() {
+            let encoded = events.of(watch.filter);
+            if encoded.is_empty() {
                 continue;
             }
-            if watch.fragment && wanted.len() > bytes_max {
+            if watch.fragment && encoded.len() > bytes_max {
                 let parts = events.parts_of(watch.filter, bytes_max);
                 for (i, part) in parts.iter().enumerate() {
-                    let id = encode::watch_id(watch.id, i + 1 < parts.len(), &mut space);
-                    self.outlet.message(&[&head, id, part]);
+                    let id = encode::watch_id(watch.id, i + 1 < parts.len(), &mut id_buffer);
+                    self.writer.message(&[&head, id, part]);
                     self.flush_if_full().await?;
                 }
                 continue;
             }
-            self.outlet.message(&[&head, encode::watch_id(watch.id, false, &mut space), wanted]);
+            self.writer.message(&[&head, encode::watch_id(watch.id, false, &mut id_buffer), encoded]);
             self.flush_if_full().await?;
         }
 
@@ -376,33 +381,33 @@ impl Session {
 
     /// Replays one chunk of history for the first lagging group, and moves it to the feed once it has caught up.
     async fn catch_up(&mut self) -> Result<(), Disconnected> {
-        let Some(mut group) = self.catching.pop_front() else { return Ok(()) };
-        let found = match self.feed_for(&group) {
-            Ok(found) => found,
+        let Some(mut group) = self.catching_up.pop_front() else { return Ok(()) };
+        let replay = match self.feed_for(&group) {
+            Ok(replay) => replay,
             // The hub dropped the feed; the lag error follows its remaining batches.
             Err(WatchError::Lagged { .. }) => {
-                self.catching.push_back(group);
+                self.catching_up.push_back(group);
                 return self.drain_lagged_feed().await;
             }
             Err(WatchError::Compacted { oldest, .. }) => {
-                return self.end(group.watches, oldest, &error::compacted()).await;
+                return self.cancel_watches(group.watches, oldest, &error::compacted()).await;
             }
-            Err(WatchError::Stopped) => return self.end(group.watches, 0, &error::stopped()).await,
+            Err(WatchError::Stopped) => return self.cancel_watches(group.watches, 0, &error::stopped()).await,
         };
 
-        if !found.events.is_empty() {
-            let published = PublishedEvents { revision: found.next - 1, events: found.events, ..Default::default() };
+        if !replay.events.is_empty() {
+            let published = PublishedEvents { revision: replay.next - 1, events: replay.events, ..Default::default() };
             self.send_events(&mut group, &[Arc::new(published)]).await?;
         }
-        group.next = found.next;
+        group.next = replay.next;
 
-        let Some(token) = found.joined else {
-            self.catching.push_back(group);
+        let Some(token) = replay.joined else {
+            self.catching_up.push_back(group);
             return Ok(());
         };
         for watch in &mut group.watches {
             // The feed may still hold events that were just replayed.
-            watch.filter.from = watch.filter.from.max(found.next);
+            watch.filter.from = watch.filter.from.max(replay.next);
             if let Some(registered) = self.registered.get_mut(&watch.id) {
                 registered.token = Some(token);
             }
@@ -427,8 +432,8 @@ impl Session {
 
     /// Drains the feed until it reports the lag.
     async fn drain_lagged_feed(&mut self) -> Result<(), Disconnected> {
-        let parcel = feed_batch(self.feed.as_mut()).await;
-        self.take(parcel).await
+        let batch = feed_batch(self.feed.as_mut()).await;
+        self.handle_batches(batch).await
     }
 
     /// Handles a lagged feed: events up to `delivered` were sent, and the rest must be replayed from history.
@@ -441,41 +446,41 @@ impl Session {
                     registered.token = None;
                 }
             }
-            self.catching.push_back(group);
+            self.catching_up.push_back(group);
         }
     }
 
     /// Cancels all watches after the store has stopped.
     async fn cancel_all(&mut self) -> Result<(), Disconnected> {
         self.feed = None;
-        let groups: Vec<_> = self.live.drain().map(|(_, group)| group).chain(self.catching.drain(..)).collect();
+        let groups: Vec<_> = self.live.drain().map(|(_, group)| group).chain(self.catching_up.drain(..)).collect();
         for group in groups {
-            self.end(group.watches, 0, &error::stopped()).await?;
+            self.cancel_watches(group.watches, 0, &error::stopped()).await?;
         }
         Ok(())
     }
 
     /// Sends pending events and returns the revision that every live watch has reached; `None` if the feed lagged.
-    async fn reach(&mut self) -> Result<Option<Revision>, Disconnected> {
+    async fn deliver_pending(&mut self) -> Result<Option<Revision>, Disconnected> {
         let Some(feed) = &mut self.feed else { return Ok(None) };
         let reached = feed.published();
         if let Some(feed_batch) = feed.try_next() {
-            self.take(Ok(feed_batch)).await?;
+            self.handle_batches(Ok(feed_batch)).await?;
         }
         Ok(reached)
     }
 
     /// Sends the progress notifications that are due, except to watches that are catching up.
     async fn send_progress(&mut self) -> Result<(), Disconnected> {
-        let reached = self.reach().await?;
+        let reached = self.deliver_pending().await?;
 
         let now = Instant::now();
-        while let Some((deadline, id)) = self.due.first().copied().filter(|(deadline, _)| *deadline <= now) {
-            self.due.remove(&(deadline, id));
+        while let Some((deadline, id)) = self.progress_due.first().copied().filter(|(deadline, _)| *deadline <= now) {
+            self.progress_due.remove(&(deadline, id));
             let Some(registered) = self.registered.get_mut(&id) else { continue };
             let next = now + self.api.settings.progress_every;
-            registered.due = Some(next);
-            self.due.insert((next, id));
+            registered.progress_due = Some(next);
+            self.progress_due.insert((next, id));
             if let (Some(_), Some(revision)) = (registered.token, reached) {
                 let header = self.api.header_at(revision);
                 self.send(&pb::WatchResponse { header, watch_id: id, ..Default::default() });
@@ -493,11 +498,11 @@ impl Session {
         }
 
         let is_behind = |group: &Group, requested: Revision| group.next <= requested;
-        let reached = self.reach().await?;
+        let reached = self.deliver_pending().await?;
         let mut waiting = Vec::new();
         for requested in std::mem::take(&mut self.progress_requests) {
             let is_live_caught_up = self.live.is_empty() || reached.is_some_and(|reached| reached >= requested);
-            if is_live_caught_up && !self.catching.iter().any(|group| is_behind(group, requested)) {
+            if is_live_caught_up && !self.catching_up.iter().any(|group| is_behind(group, requested)) {
                 let header = self.api.header_at(requested);
                 self.send(&pb::WatchResponse { header, watch_id: STREAM_WATCH_ID, ..Default::default() });
             } else {
@@ -518,9 +523,9 @@ async fn feed_batch(feed: Option<&mut Feed>) -> Result<FeedBatch, WatchError> {
     }
 }
 
-/// Completes after too long without a leader; never if `matters` is false.
-async fn leader_lost(store: Store, matters: bool) {
-    if !matters {
+/// Completes after too long without a leader; never if `needs_leader` is false.
+async fn leader_lost(store: Store, needs_leader: bool) {
+    if !needs_leader {
         return std::future::pending().await;
     }
     let mut leadership = store.leadership();
@@ -528,8 +533,8 @@ async fn leader_lost(store: Store, matters: bool) {
         if leadership.wait_for(|state| state.leader.is_none()).await.is_err() {
             return;
         }
-        let back = leadership.wait_for(|state| state.leader.is_some());
-        if tokio::time::timeout(LEADER_MISSING_MAX, back).await.is_err() {
+        let elected = leadership.wait_for(|state| state.leader.is_some());
+        if tokio::time::timeout(LEADER_MISSING_MAX, elected).await.is_err() {
             return;
         }
     }

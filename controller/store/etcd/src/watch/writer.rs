@@ -19,19 +19,19 @@ const QUEUED_CHUNKS_MAX: usize = 16;
 const PREFIX_BYTES: usize = 5;
 
 pub struct StreamWriter {
-    pieces: mpsc::Sender<Result<Bytes, Status>>,
+    chunks: mpsc::Sender<Result<Bytes, Status>>,
     buffer: BytesMut,
 }
 
 /// The receiving end, used as the HTTP response body.
 pub struct StreamBody {
-    pieces: mpsc::Receiver<Result<Bytes, Status>>,
-    ended: bool,
+    chunks: mpsc::Receiver<Result<Bytes, Status>>,
+    has_ended: bool,
 }
 
-pub fn outlet() -> (StreamWriter, StreamBody) {
-    let (sender, pieces) = mpsc::channel(QUEUED_CHUNKS_MAX);
-    (StreamWriter { pieces: sender, buffer: BytesMut::new() }, StreamBody { pieces, ended: false })
+pub fn channel() -> (StreamWriter, StreamBody) {
+    let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+    (StreamWriter { chunks: sender, buffer: BytesMut::new() }, StreamBody { chunks, has_ended: false })
 }
 
 impl StreamWriter {
@@ -57,21 +57,21 @@ impl StreamWriter {
         if self.buffer.is_empty() {
             return true;
         }
-        let piece = self.buffer.split().freeze();
+        let chunk = self.buffer.split().freeze();
         self.buffer.reserve(CHUNK_BYTES + (CHUNK_BYTES >> 3));
-        self.pieces.send(Ok(piece)).await.is_ok()
+        self.chunks.send(Ok(chunk)).await.is_ok()
     }
 
     /// Ends the stream with an error.
     pub async fn fail(mut self, status: Status) {
         if self.flush().await {
-            let _ = self.pieces.send(Err(status)).await;
+            let _ = self.chunks.send(Err(status)).await;
         }
     }
 
     /// A handle for detecting that the client has disconnected.
     pub fn client(&self) -> mpsc::Sender<Result<Bytes, Status>> {
-        self.pieces.clone()
+        self.chunks.clone()
     }
 }
 
@@ -80,17 +80,17 @@ impl Body for StreamBody {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.ended {
+        if self.has_ended {
             return Poll::Ready(None);
         }
 
-        let status = match ready!(self.pieces.poll_recv(cx)) {
-            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+        let status = match ready!(self.chunks.poll_recv(cx)) {
+            Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
 
-        self.ended = true;
+        self.has_ended = true;
         let mut trailers = http::HeaderMap::new();
         // This fails only for text that is invalid in a header, and ours is plain.
         let _ = status.add_header(&mut trailers);
