@@ -82,7 +82,7 @@ fn to_pb(command: &Command) -> pb::Command {
     use pb::command::Kind as P;
     let kind = match &command.kind {
         CommandKind::Txn(txn) => Some(P::Txn(txn_to_pb(txn))),
-        CommandKind::Compact(at) => Some(P::Compact(*at)),
+        CommandKind::Compact(revision) => Some(P::Compact(*revision)),
         CommandKind::Member(member) => Some(P::Member(member_to_pb(member))),
         CommandKind::LeaseGrant(lease) => Some(P::LeaseGrant(pb::LeaseGrant { id: lease.id, ttl_s: lease.ttl_s })),
         CommandKind::LeaseRevoke(id) => Some(P::LeaseRevoke(*id)),
@@ -102,7 +102,7 @@ fn from_pb(command: pb::Command) -> Result<Command, BadCommand> {
 
     let kind = match command.kind {
         Some(P::Txn(txn)) => CommandKind::Txn(txn_from_pb(txn)),
-        Some(P::Compact(at)) => CommandKind::Compact(at),
+        Some(P::Compact(revision)) => CommandKind::Compact(revision),
         Some(P::Member(member)) => CommandKind::Member(member_from_pb(member)),
         Some(P::LeaseGrant(lease)) => CommandKind::LeaseGrant(Lease { id: lease.id, ttl_s: lease.ttl_s }),
         Some(P::LeaseRevoke(id)) => CommandKind::LeaseRevoke(id),

@@ -121,7 +121,7 @@ impl Identity {
         member.id = rand::rng().random_range(1..u64::MAX);
         if config.join.is_empty() {
             let cluster_id = rand::rng().random_range(1..u64::MAX);
-            found(disk, cluster_id, &member)?;
+            bootstrap(disk, cluster_id, &member)?;
             write_identity(disk, cluster_id, member.id, &[])?;
             return Ok(Identity { cluster_id, member, seeds: Vec::new() });
         }
@@ -136,7 +136,7 @@ impl Identity {
 
 /// Bootstraps a group with a snapshot at index 1 in which this member is the only voter, so later members also start
 /// from a snapshot.
-fn found(disk: &dyn Disk, cluster_id: u64, member: &Member) -> anyhow::Result<()> {
+fn bootstrap(disk: &dyn Disk, cluster_id: u64, member: &Member) -> anyhow::Result<()> {
     let mut machine = Machine::new();
     machine.index = 1;
     machine.term = 1;
@@ -172,10 +172,10 @@ impl InitialCluster {
 
     /// The id of the member at this address.
     pub fn find(&self, addr: &str) -> anyhow::Result<MemberId> {
-        let found = self.members.iter().find(|member| member.peer_addr == addr).map(|member| member.id);
-        found.with_context(|| {
-            let known: Vec<_> = self.members.iter().map(|member| member.peer_addr.as_str()).collect();
-            format!("this member's peer address {addr} is not in the initial cluster ({})", known.join(", "))
+        let id = self.members.iter().find(|member| member.peer_addr == addr).map(|member| member.id);
+        id.with_context(|| {
+            let addresses: Vec<_> = self.members.iter().map(|member| member.peer_addr.as_str()).collect();
+            format!("this member's peer address {addr} is not in the initial cluster ({})", addresses.join(", "))
         })
     }
 
@@ -217,7 +217,7 @@ const _: () = assert!(COMMAND_FORMAT < LOCKED_FORMAT, "the next format of comman
 /// # Errors
 /// A member runs on the directory, or its identity cannot be read or replaced.
 pub fn lock_out_old_releases(dir: &std::path::Path) -> anyhow::Result<()> {
-    let _claim = crate::disk::dir_lock::DirLock::try_acquire(dir)?;
+    let _lock = crate::disk::dir_lock::DirLock::try_acquire(dir)?;
     let disk = crate::disk::files::RealDisk::new(dir.to_owned())?;
     write_identity_as(LOCKED_FORMAT, &disk, read_identity(&disk)?, &read_seeds(&disk)?)
 }
@@ -230,11 +230,11 @@ fn write_identity_as(format: u32, disk: &dyn Disk, ids: (u64, MemberId), seeds: 
         record::push(&mut file, &member_to_pb(seed).encode_to_vec());
     }
 
-    let unfinished = "tmp-identity";
-    disk.remove(unfinished)?;
-    disk.append(unfinished, &file)?;
-    disk.sync(unfinished)?;
-    disk.rename(unfinished, IDENTITY).context("writing this member's identity")
+    let temp_name = "tmp-identity";
+    disk.remove(temp_name)?;
+    disk.append(temp_name, &file)?;
+    disk.sync(temp_name)?;
+    disk.rename(temp_name, IDENTITY).context("writing this member's identity")
 }
 
 pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
@@ -271,12 +271,12 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
 fn read_seeds(disk: &dyn Disk) -> anyhow::Result<Vec<Member>> {
     let data = disk.read(IDENTITY).context("reading this member's identity")?;
     let mut seeds = Vec::new();
-    let mut at = 0;
-    while let record::ReadResult::Record(payload, after) = record::next(&data, at) {
-        if at > 0 {
+    let mut offset = 0;
+    while let record::ReadResult::Record(payload, next_offset) = record::next(&data, offset) {
+        if offset > 0 {
             seeds.push(member_from_pb(pb::MemberRecord::decode(payload).context("the members that this one joined")?));
         }
-        at = after;
+        offset = next_offset;
     }
     Ok(seeds)
 }

@@ -72,7 +72,7 @@ impl MemberCode {
     }
 
     pub(crate) fn from_name(name: &str) -> Self {
-        Self::ALL.iter().find(|(_, known)| *known == name).map_or(MemberCode::Undecided, |(code, _)| *code)
+        Self::ALL.iter().find(|(_, candidate)| *candidate == name).map_or(MemberCode::Undecided, |(code, _)| *code)
     }
 }
 

@@ -22,14 +22,14 @@ use skiff_proto::store::{SnapshotHeader, SnapshotPairs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const BLOCK: usize = 512;
-const SUM: usize = 32;
+const BLOCK_BYTES: usize = 512;
+const CHECKSUM_BYTES: usize = 32;
 
 /// Encodes a snapshot with its padding and checksum, as it is consumed. Each chunk comes with the remaining bytes.
 pub(crate) fn chunks(header: SnapshotHeader, records: Vec<SnapshotPairs>) -> impl Iterator<Item = (u64, Bytes)> + Send {
     let sizes = records.iter().map(SnapshotPairs::encoded_len).chain([header.encoded_len()]);
     let size: usize = sizes.map(|size| record::HEADER + size).sum();
-    let mut left = size.next_multiple_of(BLOCK) + SUM;
+    let mut remaining = size.next_multiple_of(BLOCK_BYTES) + CHECKSUM_BYTES;
 
     let encoded_records = records.into_iter().map(|record| record.encode_to_vec());
     let mut payloads = [header.encode_to_vec()].into_iter().chain(encoded_records);
@@ -39,15 +39,15 @@ pub(crate) fn chunks(header: SnapshotHeader, records: Vec<SnapshotPairs>) -> imp
         let mut data = Vec::new();
         match payloads.next() {
             Some(payload) => record::push(&mut data, &payload),
-            None => data.resize(left.checked_sub(SUM)?, 0),
+            None => data.resize(remaining.checked_sub(CHECKSUM_BYTES)?, 0),
         }
 
         hasher.update(&data);
-        if left - data.len() == SUM {
+        if remaining - data.len() == CHECKSUM_BYTES {
             data.extend_from_slice(&hasher.finalize_reset());
         }
-        left -= data.len();
-        Some((left as u64, data.into()))
+        remaining -= data.len();
+        Some((remaining as u64, data.into()))
     })
 }
 
@@ -57,9 +57,14 @@ fn load(file: &Path) -> anyhow::Result<Machine> {
         std::fs::read(file).with_context(|| format!("reading the snapshot {}", file.display()))?.into();
     let damaged = || format!("{} is not a complete snapshot of Skiff's store", file.display());
 
-    ensure!(data.len() > SUM && data.len() % BLOCK == SUM, "{}: its size is {} bytes", damaged(), data.len());
-    let sum = data.split_off(data.len() - SUM);
-    ensure!(Sha256::digest(&data)[..] == *sum, "{}: its checksum is wrong", damaged());
+    ensure!(
+        data.len() > CHECKSUM_BYTES && data.len() % BLOCK_BYTES == CHECKSUM_BYTES,
+        "{}: its size is {} bytes",
+        damaged(),
+        data.len()
+    );
+    let checksum = data.split_off(data.len() - CHECKSUM_BYTES);
+    ensure!(Sha256::digest(&data)[..] == *checksum, "{}: its checksum is wrong", damaged());
 
     let (header, pairs) = snapshot::parse(&data).map_err(|error| anyhow::anyhow!("{}: {error}", damaged()))?;
     Ok(Machine::restore(header, pairs))
@@ -101,7 +106,7 @@ pub fn snapshot_range(file: &Path, prefix: &str) -> anyhow::Result<Vec<KeyValue>
 /// Keys that are not deleted.
 fn live_keys(machine: &Machine) -> usize {
     let request = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..Default::default() };
-    machine.kv.range(&request).map_or(0, |found| found.count)
+    machine.kv.range(&request).map_or(0, |response| response.count)
 }
 
 fn digest(machine: &Machine) -> u32 {
@@ -184,7 +189,7 @@ fn drop_history(machine: Machine, bump: u64) -> Machine {
 
     let all_keys = KeyRange::prefix("");
     let request = RangeRequest { range: all_keys, ..Default::default() };
-    let live = machine.kv.range(&request).map(|found| found.kvs).unwrap_or_default();
+    let live = machine.kv.range(&request).map(|response| response.kvs).unwrap_or_default();
     Machine::restore(header, live)
 }
 
@@ -218,16 +223,16 @@ struct LoadedDir {
     report: VerifyReport,
     machine: Machine,
     /// Until this is dropped, no member can start on the directory.
-    _claim: Option<DirLock>,
+    _lock: Option<DirLock>,
 }
 
 fn read_dir(dir: &Path) -> anyhow::Result<LoadedDir> {
     ensure!(config::has_data(dir), "{} holds no member's data", dir.display());
-    let claim = DirLock::try_acquire(dir)?;
-    inspect(dir, claim).with_context(|| format!("the data directory {}", dir.display()))
+    let lock = DirLock::try_acquire(dir)?;
+    inspect(dir, lock).with_context(|| format!("the data directory {}", dir.display()))
 }
 
-fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
+fn inspect(dir: &Path, lock: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     let disk = Arc::new(RealDisk::new(dir.to_owned())?);
     let (cluster_id, member_id) = config::read_identity(&*disk)?;
 
@@ -237,10 +242,10 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     ensure!(header.cluster_id == cluster_id, "the snapshot {file} belongs to another cluster");
     let mut machine = Machine::restore(header, pairs);
 
-    let found = Log::inspect(disk)?;
-    found.check_no_gap(machine.index)?;
+    let log = Log::inspect(disk)?;
+    log.check_no_gap(machine.index)?;
     let snapshot_index = machine.index;
-    let entries: Vec<_> = found.entries.into_iter().filter(|entry| entry.index > snapshot_index).collect();
+    let entries: Vec<_> = log.entries.into_iter().filter(|entry| entry.index > snapshot_index).collect();
     if let Some(first) = entries.first() {
         ensure!(
             first.index == snapshot_index + 1,
@@ -249,7 +254,7 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
         );
     }
 
-    let committed = found.hard_state.commit.max(snapshot_index);
+    let committed = log.hard_state.commit.max(snapshot_index);
     let range = entries.first().zip(entries.last()).map(|(first, last)| (first.index, last.index));
     for entry in entries {
         if entry.get_entry_type() == EntryType::EntryNormal {
@@ -269,12 +274,12 @@ fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
         snapshot_index,
         entries: range,
         committed,
-        term: found.hard_state.term.max(machine.term),
+        term: log.hard_state.term.max(machine.term),
         revision: machine.kv.revision(),
         hash: digest(&machine),
-        torn_bytes: found.torn_bytes,
+        torn_bytes: log.torn_bytes,
     };
-    Ok(LoadedDir { report, machine, _claim: claim })
+    Ok(LoadedDir { report, machine, _lock: lock })
 }
 
 /// Verifies every record in a stopped member's data directory without changing anything.
@@ -309,7 +314,7 @@ pub fn recover_at(
     should_execute: bool,
     revision: Option<&dyn Fn(Revision) -> Revision>,
 ) -> anyhow::Result<Recovery> {
-    let LoadedDir { report, mut machine, _claim } = read_dir(dir)?;
+    let LoadedDir { report, mut machine, _lock } = read_dir(dir)?;
     let id = report.member_id;
     let mut member = machine.members.get(&id).cloned().with_context(|| {
         format!(

@@ -51,17 +51,17 @@ pub trait Disk: Send + Sync + 'static {
 /// log's syncs, by tens of milliseconds for a snapshot. Errors are left for the removal to report.
 fn shrink(path: &Path) {
     let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-    let mut left = file.metadata().map_or(0, |metadata| metadata.len());
-    while left > SHRINK_FROM_BYTES {
-        left -= SHRINK_STEP_BYTES;
-        if file.set_len(left).and_then(|()| file.sync_all()).is_err() {
+    let mut remaining = file.metadata().map_or(0, |metadata| metadata.len());
+    while remaining > SHRINK_FROM_BYTES {
+        remaining -= SHRINK_STEP_BYTES;
+        if file.set_len(remaining).and_then(|()| file.sync_all()).is_err() {
             return;
         }
     }
 }
 
 /// Adds the operation and path to an error, preserving its kind.
-fn explain(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+fn error_context(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{action} {}: {error}", path.display()))
 }
 
@@ -93,7 +93,7 @@ impl RealDisk {
         let path = self.dir.join(name);
         let is_new = !path.exists();
         let file = OpenOptions::new().append(true).create(true).open(&path);
-        let file = Arc::new(file.map_err(explain("opening", &path))?);
+        let file = Arc::new(file.map_err(error_context("opening", &path))?);
         if is_new {
             self.sync_dir()?;
         }
@@ -104,23 +104,23 @@ impl RealDisk {
 
     fn fill_with_zeros(&self, name: &str, len: usize) -> io::Result<()> {
         let path = self.dir.join(name);
-        let file = File::create(&path).map_err(explain("making", &path))?;
+        let file = File::create(&path).map_err(error_context("making", &path))?;
 
         let zeros = vec![0; (1 << 20).min(len)];
-        let mut left = len;
-        while left > 0 {
-            let part = left.min(zeros.len());
-            (&file).write_all(&zeros[..part]).map_err(explain("preallocating", &path))?;
+        let mut remaining = len;
+        while remaining > 0 {
+            let part = remaining.min(zeros.len());
+            (&file).write_all(&zeros[..part]).map_err(error_context("preallocating", &path))?;
             // Syncs in small steps, because a large sync would stall those of the log.
-            file.sync_data().map_err(explain("syncing", &path))?;
-            left -= part;
+            file.sync_data().map_err(error_context("syncing", &path))?;
+            remaining -= part;
         }
 
-        file.sync_all().map_err(explain("syncing", &path))?;
+        file.sync_all().map_err(error_context("syncing", &path))?;
         self.sync_dir()
     }
 
-    fn forget(&self, name: &str) {
+    fn close_handles(&self, name: &str) {
         self.open.lock().remove(name);
         self.writable.lock().remove(name);
     }
@@ -152,7 +152,7 @@ impl Disk for RealDisk {
         Ok(std::fs::metadata(self.dir.join(name))?.len())
     }
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()> {
-        (&*self.file(name)?).write_all(data).map_err(explain("appending to", &self.dir.join(name)))
+        (&*self.file(name)?).write_all(data).map_err(error_context("appending to", &self.dir.join(name)))
     }
     fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
         self.remove(name)?;
@@ -166,13 +166,14 @@ impl Disk for RealDisk {
             match writable.get(name) {
                 Some(file) => file.clone(),
                 None => {
-                    let file = Arc::new(OpenOptions::new().write(true).open(&path).map_err(explain("opening", &path))?);
+                    let file =
+                        Arc::new(OpenOptions::new().write(true).open(&path).map_err(error_context("opening", &path))?);
                     writable.insert(name.to_owned(), file.clone());
                     file
                 }
             }
         };
-        file.write_all_at(data, offset).map_err(explain("writing", &path))
+        file.write_all_at(data, offset).map_err(error_context("writing", &path))
     }
     fn sync(&self, name: &str) -> io::Result<()> {
         let writable = self.writable.lock().get(name).cloned();
@@ -180,7 +181,7 @@ impl Disk for RealDisk {
             Some(file) => file.sync_data(),
             None => self.file(name)?.sync_data(),
         }
-        .map_err(explain("syncing", &self.dir.join(name)))
+        .map_err(error_context("syncing", &self.dir.join(name)))
     }
     fn write_out(&self, name: &str) -> io::Result<()> {
         use std::os::fd::AsRawFd as _;
@@ -189,7 +190,7 @@ impl Disk for RealDisk {
         // SAFETY: sync_file_range(2) takes an open file and three numbers; 0 and 0 mean the whole file.
         match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } {
             0 => Ok(()),
-            _ => Err(explain("writing out", &self.dir.join(name))(io::Error::last_os_error())),
+            _ => Err(error_context("writing out", &self.dir.join(name))(io::Error::last_os_error())),
         }
     }
     fn truncate(&self, name: &str, len: u64) -> io::Result<()> {
@@ -198,15 +199,15 @@ impl Disk for RealDisk {
         file.sync_all()
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.forget(from);
-        self.forget(to);
+        self.close_handles(from);
+        self.close_handles(to);
         let from = self.dir.join(from);
         let to = self.dir.join(to);
-        std::fs::rename(&from, &to).map_err(explain("renaming", &from))?;
+        std::fs::rename(&from, &to).map_err(error_context("renaming", &from))?;
         self.sync_dir()
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.forget(name);
+        self.close_handles(name);
         shrink(&self.dir.join(name));
         match std::fs::remove_file(self.dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -293,7 +294,7 @@ mod tests {
         let error = disk.write_at("log-1", 0, b"x").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains(&dir.join("log-1").display().to_string()), "{error}");
-        let full = explain("writing", Path::new("/data/log-1"))(io::Error::from_raw_os_error(libc::ENOSPC));
+        let full = error_context("writing", Path::new("/data/log-1"))(io::Error::from_raw_os_error(libc::ENOSPC));
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         assert_eq!(full.to_string(), "writing /data/log-1: No space left on device (os error 28)");
     }

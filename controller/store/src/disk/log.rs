@@ -88,15 +88,15 @@ impl Log {
     /// As [`Log::open`], with segments of other sizes.
     #[cfg(simulation)]
     pub fn open_sized(disk: Arc<dyn Disk>, sizes: Sizes) -> Result<(Log, RecoveredLog), LogError> {
-        Log::open(disk).map(|(log, found)| (Log { sizes, ..log }, found))
+        Log::open(disk).map(|(log, recovered)| (Log { sizes, ..log }, recovered))
     }
 
     /// Reads every segment without modifying anything.
     pub fn inspect(disk: Arc<dyn Disk>) -> Result<RecoveredLog, LogError> {
-        Log::read(disk, false).map(|(_, found)| found)
+        Log::read(disk, false).map(|(_, recovered)| recovered)
     }
 
-    fn read(disk: Arc<dyn Disk>, should_cut: bool) -> Result<(Log, RecoveredLog), LogError> {
+    fn read(disk: Arc<dyn Disk>, should_truncate: bool) -> Result<(Log, RecoveredLog), LogError> {
         let io_error = |file: &str| {
             let file = file.to_owned();
             move |source| LogError::Io { file, source }
@@ -117,49 +117,49 @@ impl Log {
             buffer: Vec::new(),
             sizes: Sizes::default(),
         };
-        let mut found = RecoveredLog { hard_state: HardState::default(), entries: Vec::new(), torn_bytes: 0 };
+        let mut recovered = RecoveredLog { hard_state: HardState::default(), entries: Vec::new(), torn_bytes: 0 };
 
         for (i, name) in names.iter().enumerate() {
             let data = disk.read(name).map_err(io_error(name))?;
             let number = u64::from_str_radix(&name[PREFIX.len()..], 16).unwrap_or(0);
             let mut segment = Segment { name: name.clone(), number, bytes: 0, preallocated: data.len(), last_index: 0 };
 
-            let mut at = 0;
+            let mut offset = 0;
             loop {
-                match record::next(&data, at) {
+                match record::next(&data, offset) {
                     ReadResult::End => break,
-                    ReadResult::Record(payload, after) => {
-                        if !found.replay_batch(payload, &mut segment, name)? {
-                            return Err(LogError::Damaged { file: name.clone(), offset: at });
+                    ReadResult::Record(payload, next_offset) => {
+                        if !recovered.replay_batch(payload, &mut segment, name)? {
+                            return Err(LogError::Damaged { file: name.clone(), offset });
                         }
-                        at = after;
+                        offset = next_offset;
                     }
-                    ReadResult::Bad if i + 1 == names.len() && record::is_torn_tail(&data, at) => {
-                        found.torn_bytes = data.len() - at;
-                        if should_cut && !bug!("torn_tail_kept") {
-                            disk.truncate(name, at as u64).map_err(io_error(name))?;
+                    ReadResult::Bad if i + 1 == names.len() && record::is_torn_tail(&data, offset) => {
+                        recovered.torn_bytes = data.len() - offset;
+                        if should_truncate && !bug!("torn_tail_kept") {
+                            disk.truncate(name, offset as u64).map_err(io_error(name))?;
                         }
                         break;
                     }
-                    ReadResult::Bad => return Err(LogError::Damaged { file: name.clone(), offset: at }),
+                    ReadResult::Bad => return Err(LogError::Damaged { file: name.clone(), offset }),
                 }
             }
 
-            segment.bytes = if bug!("torn_tail_kept") { at + found.torn_bytes } else { at };
+            segment.bytes = if bug!("torn_tail_kept") { offset + recovered.torn_bytes } else { offset };
             log.segments.push(segment);
         }
 
-        log.hard_state = found.hard_state.clone();
-        Ok((log, found))
+        log.hard_state = recovered.hard_state.clone();
+        Ok((log, recovered))
     }
 
     /// Appends and syncs; everything is durable on return. After an [`is_full`] error nothing counts as written, and
     /// the call may be retried. Any other error is fatal.
     pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> io::Result<()> {
         // The injected bug: term and vote are written only when they change, so they are lost with the segment.
-        let known = (self.hard_state.term, self.hard_state.vote);
-        let hard_state =
-            hard_state.filter(|state| !bug!("hard_state_not_in_new_segment") || (state.term, state.vote) != known);
+        let stored_vote = (self.hard_state.term, self.hard_state.vote);
+        let hard_state = hard_state
+            .filter(|state| !bug!("hard_state_not_in_new_segment") || (state.term, state.vote) != stored_vote);
         if let Some(state) = hard_state {
             self.hard_state = state.clone();
             if bug!("vote_not_persisted") {
@@ -168,7 +168,7 @@ impl Log {
         }
 
         let bytes: usize = entries.iter().map(|entry| entry.data.len() + ITEM_BYTES).sum();
-        if self.is_next_due(bytes) {
+        if self.needs_new_segment(bytes) {
             self.begin_segment()?;
         }
 
@@ -190,14 +190,14 @@ impl Log {
         if let Err(error) = self.disk.write_at(&segment.name, segment.bytes as u64, &self.buffer) {
             if is_full(&error) && !bug!("part_of_a_batch_left_behind") {
                 // Removes the partial write, in case the next attempt goes to another segment.
-                self.disk.truncate(&segment.name, segment.bytes as u64).map_err(uncertain)?;
+                self.disk.truncate(&segment.name, segment.bytes as u64).map_err(fatal)?;
                 segment.preallocated = segment.bytes;
             }
             return Err(error);
         }
 
         if !bug!("append_without_sync") {
-            self.disk.sync(&segment.name).map_err(uncertain)?;
+            self.disk.sync(&segment.name).map_err(fatal)?;
         }
 
         segment.bytes += self.buffer.len();
@@ -211,7 +211,7 @@ impl Log {
 
     /// Whether appending `bytes` should start a new segment: once this one's preallocated space is used up and the next
     /// is ready, or in any case once this one is too large.
-    fn is_next_due(&mut self, bytes: usize) -> bool {
+    fn needs_new_segment(&mut self, bytes: usize) -> bool {
         if self.segments.is_empty() {
             return true;
         }
@@ -256,7 +256,7 @@ impl Log {
         let number = self.segments.last().map_or(1, |segment| segment.number + 1);
         let name = format!("{PREFIX}{number:016x}");
 
-        let ready = match std::mem::replace(&mut self.next_segment, NextSegment::None) {
+        let is_preallocated = match std::mem::replace(&mut self.next_segment, NextSegment::None) {
             NextSegment::Ready => true,
             NextSegment::Preallocating(preallocated) => {
                 background::wait(&preallocated).is_some_and(|preallocated| preallocated.is_ok())
@@ -264,8 +264,8 @@ impl Log {
             NextSegment::None => false,
         };
 
-        let preallocated = if ready { self.sizes.segment_bytes() } else { self.sizes.first_segment_bytes };
-        if ready {
+        let preallocated = if is_preallocated { self.sizes.segment_bytes() } else { self.sizes.first_segment_bytes };
+        if is_preallocated {
             self.disk.rename(NEXT_SEGMENT_FILE, &name)?;
         } else {
             // The first segment, or one whose preallocation failed.
@@ -280,11 +280,11 @@ impl Log {
     }
 
     fn start_preallocation(&mut self) {
-        let (done, preallocated) = std::sync::mpsc::channel();
+        let (sender, preallocated) = std::sync::mpsc::channel();
         let disk = self.disk.clone();
         let bytes = self.sizes.segment_bytes();
         let started = background::run("store-segment", move || {
-            let _ = done.send(disk.create_zeroed(NEXT_SEGMENT_FILE, bytes));
+            let _ = sender.send(disk.create_zeroed(NEXT_SEGMENT_FILE, bytes));
         });
         if started.is_ok() {
             self.next_segment = NextSegment::Preallocating(preallocated);
@@ -328,7 +328,7 @@ impl Log {
         self.append_to_new(&hard_state)?;
 
         while self.segments.len() > 1 {
-            self.disk.remove(&self.segments[0].name).map_err(uncertain)?;
+            self.disk.remove(&self.segments[0].name).map_err(fatal)?;
             self.segments.remove(0);
         }
         Ok(())
@@ -339,7 +339,7 @@ impl Log {
         record::push_with(&mut buffer, |buffer| push(buffer, KIND_HARD_STATE, hard_state));
         let Some(segment) = self.segments.last_mut() else { return Ok(()) };
         self.disk.write_at(&segment.name, 0, &buffer)?;
-        self.disk.sync(&segment.name).map_err(uncertain)?;
+        self.disk.sync(&segment.name).map_err(fatal)?;
         segment.bytes = buffer.len();
         Ok(())
     }
@@ -351,7 +351,7 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Marks an error as fatal, whatever its kind, because the state on disk is unknown.
-fn uncertain(error: io::Error) -> io::Error {
+fn fatal(error: io::Error) -> io::Error {
     io::Error::other(error)
 }
 

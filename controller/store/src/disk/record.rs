@@ -25,9 +25,9 @@ pub fn push_with(buffer: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 
     let payload = &buffer[start + HEADER..];
     let len = payload.len() as u32;
-    let sum = crc32fast::hash(payload);
+    let checksum = crc32fast::hash(payload);
     buffer[start..start + 4].copy_from_slice(&len.to_le_bytes());
-    buffer[start + 4..start + HEADER].copy_from_slice(&sum.to_le_bytes());
+    buffer[start + 4..start + HEADER].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// The result of reading at an offset.
@@ -59,25 +59,25 @@ pub fn next(data: &[u8], offset: usize) -> ReadResult<'_> {
 pub fn is_torn_tail(data: &[u8], offset: usize) -> bool {
     // Errs towards corruption: a torn batch that contains a record as a value stops the replica, whereas the opposite
     // mistake would lose data.
-    let last = data.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
-    !(offset + 1..last).any(|at| valid_payload(&data[at..]).is_some())
+    let last = data.iter().rposition(|byte| *byte != 0).map_or(0, |position| position + 1);
+    !(offset + 1..last).any(|position| valid_payload(&data[position..]).is_some())
 }
 
 /// The payload of the record at the start of `rest`, if it is valid.
 fn valid_payload(rest: &[u8]) -> Option<&[u8]> {
     let (header, rest) = rest.split_at_checked(HEADER)?;
     let len = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
-    let sum = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
+    let checksum = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
     // A run of zeros must not read as empty records.
     let payload = rest.get(..len).filter(|_| len > 0 && len <= PAYLOAD_MAX)?;
-    (crc32fast::hash(payload) == sum || bug!("checksum_not_checked")).then_some(payload)
+    (crc32fast::hash(payload) == checksum || bug!("checksum_not_checked")).then_some(payload)
 }
 
 /// Reads the next record of a stream, including its header, into `buffer`, and returns whether it is valid. If not, an
 /// empty buffer means end of stream.
-pub fn read_next(from: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> {
+pub fn read_next(reader: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> {
     buffer.clear();
-    from.take(HEADER as u64).read_to_end(buffer)?;
+    reader.take(HEADER as u64).read_to_end(buffer)?;
     let Some(len) = buffer.first_chunk::<4>().filter(|_| buffer.len() == HEADER) else { return Ok(false) };
     let len = u32::from_le_bytes(*len) as usize;
 
@@ -85,7 +85,7 @@ pub fn read_next(from: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> 
         return Ok(false);
     }
 
-    from.take(len as u64).read_to_end(buffer)?;
+    reader.take(len as u64).read_to_end(buffer)?;
     Ok(valid_payload(buffer).is_some())
 }
 

@@ -56,13 +56,13 @@ pub async fn expire_leases(store: Store) -> TaskResult {
         }
 
         let now_ms = shared.clock.now_ms();
-        let (due, next_due_ms) = {
+        let (expired, next_due_ms) = {
             let lessor = shared.lessor.lock();
             (lessor.due(now_ms, REVOKE_BATCH_MAX), lessor.next_due_ms())
         };
 
-        if !due.is_empty() {
-            let revocations: Vec<_> = due
+        if !expired.is_empty() {
+            let revocations: Vec<_> = expired
                 .into_iter()
                 .map(|id| {
                     let store = store.clone();
@@ -87,8 +87,9 @@ pub async fn expire_leases(store: Store) -> TaskResult {
             continue;
         }
 
-        let wait =
-            next_due_ms.map_or(Duration::from_secs(60), |at| Duration::from_millis(at.saturating_sub(now_ms).max(1)));
+        let wait = next_due_ms.map_or(Duration::from_secs(60), |deadline_ms| {
+            Duration::from_millis(deadline_ms.saturating_sub(now_ms).max(1))
+        });
         tokio::select! {
             _ = leadership.changed() => {}
             () = shared.lessor_changed.notified() => {}
@@ -109,7 +110,7 @@ pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
         }
 
         let limits = store.limits();
-        let Upkeep { compact_to, is_over_quota, alarms_to_clear } = {
+        let MaintenanceWork { compact_to, is_over_quota, alarms_to_clear } = {
             let machine = store.shared().read_machine();
             let kv = &machine.kv;
             let aged = samples.record(store.shared().clock.now_ms(), kv.revision(), limits.history_age);
@@ -123,7 +124,7 @@ pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
             } else {
                 Vec::new()
             };
-            Upkeep { compact_to, is_over_quota, alarms_to_clear }
+            MaintenanceWork { compact_to, is_over_quota, alarms_to_clear }
         };
 
         if let Some(revision) = compact_to {
@@ -148,7 +149,7 @@ pub async fn compact_and_enforce_quota(store: Store) -> TaskResult {
 }
 
 /// The work that one round of [`compact_and_enforce_quota`] found.
-struct Upkeep {
+struct MaintenanceWork {
     compact_to: Option<Revision>,
     is_over_quota: bool,
     alarms_to_clear: Vec<Alarm>,
@@ -160,8 +161,8 @@ pub async fn transfer_leadership_when_full(store: Store) -> TaskResult {
     let mut candidates = TransferCandidates::default();
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
-        let full = store.shared().disk_full.load(Ordering::Acquire);
-        if !full || !store.leadership().borrow().is_leader() {
+        let is_full = store.shared().disk_full.load(Ordering::Acquire);
+        if !is_full || !store.leadership().borrow().is_leader() {
             candidates = TransferCandidates::default();
             continue;
         }
@@ -219,20 +220,24 @@ impl TransferCandidates {
 /// Samples of the revision over time.
 #[derive(Default)]
 struct RevisionSamples {
-    seen: VecDeque<(u64, Revision)>,
+    samples: VecDeque<(u64, Revision)>,
 }
 
 impl RevisionSamples {
     /// Records the current revision, and returns the newest one that is older than `age`.
     fn record(&mut self, now_ms: u64, revision: Revision, age: Option<Duration>) -> Option<Revision> {
         let age_ms = age?.as_millis() as u64;
-        if self.seen.back().is_none_or(|(at, _)| now_ms.saturating_sub(*at) >= SAMPLE_EVERY_MS.min(age_ms / 5)) {
-            self.seen.push_back((now_ms, revision));
+        if self
+            .samples
+            .back()
+            .is_none_or(|(sampled_ms, _)| now_ms.saturating_sub(*sampled_ms) >= SAMPLE_EVERY_MS.min(age_ms / 5))
+        {
+            self.samples.push_back((now_ms, revision));
         }
 
         let mut aged = None;
-        while self.seen.front().is_some_and(|(at, _)| now_ms.saturating_sub(*at) >= age_ms) {
-            aged = self.seen.pop_front().map(|(_, revision)| revision);
+        while self.samples.front().is_some_and(|(sampled_ms, _)| now_ms.saturating_sub(*sampled_ms) >= age_ms) {
+            aged = self.samples.pop_front().map(|(_, revision)| revision);
         }
         aged
     }
@@ -244,14 +249,14 @@ fn compaction_due(
     revision: Revision,
     compacted: Revision,
     history_bytes: usize,
-    aged: Option<Revision>,
+    by_age: Option<Revision>,
 ) -> Option<Revision> {
     let is_over_budget = history_bytes > limits.history_bytes;
-    let keep = if is_over_budget { limits.history_revisions / 10 } else { limits.history_revisions } as u64;
+    let min_retained = if is_over_budget { limits.history_revisions / 10 } else { limits.history_revisions } as u64;
 
-    let held = revision - compacted;
-    let by_count = (held > keep * 2).then(|| revision - keep);
-    by_count.max(aged).filter(|at| *at > compacted)
+    let retained = revision - compacted;
+    let by_count = (retained > min_retained * 2).then(|| revision - min_retained);
+    by_count.max(by_age).filter(|target| *target > compacted)
 }
 
 impl Store {
@@ -293,20 +298,20 @@ impl Store {
     /// Rejects new values while this member leads and its disk is full. The log's remaining space is reserved for
     /// deletions and compaction.
     pub(crate) fn check_disk(&self) -> Result<(), Error> {
-        let full = self.shared().disk_full.load(Ordering::Acquire);
-        if full && self.leadership().borrow().is_leader() { Err(Error::NoSpace) } else { Ok(()) }
+        let is_full = self.shared().disk_full.load(Ordering::Acquire);
+        if is_full && self.leadership().borrow().is_leader() { Err(Error::NoSpace) } else { Ok(()) }
     }
 
     /// Rejects a transaction that would exceed the quota, and raises the space alarm for all members. Deletions and
     /// compaction remain possible.
     pub(crate) async fn check_quota(&self, txn: &Txn) -> Result<(), Error> {
         let quota = self.limits().quota_bytes;
-        let (size, full) = {
+        let (size, is_full) = {
             let machine = self.shared().read_machine();
             (machine.kv.size(), machine.is_full())
         };
 
-        if full {
+        if is_full {
             return Err(Error::NoSpace);
         }
         if size + put_bytes(txn) <= quota {

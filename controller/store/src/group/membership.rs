@@ -135,10 +135,10 @@ impl Store {
 
     /// Sends this member's current address directly to the known peers. The leader may still be dialling its old
     /// address, in which case this member never learns of a leader to announce itself to.
-    async fn announce_to_peers(&self, this: &Member) {
-        for other in self.members().into_iter().filter(|member| member.id != this.id) {
+    async fn announce_to_peers(&self, own_record: &Member) {
+        for other in self.members().into_iter().filter(|member| member.id != own_record.id) {
             let Some(channel) = self.transport().channel_to(other.id) else { continue };
-            let change = Some(pb::change_request::Change::Update(member_to_pb(this)));
+            let change = Some(pb::change_request::Change::Update(member_to_pb(own_record)));
             let mut client = transport::client(channel);
             let result = tokio::time::timeout(CALL_TIMEOUT, client.change(pb::ChangeRequest { change })).await;
 
@@ -168,45 +168,43 @@ pub async fn stop_when_removed(store: Store) -> TaskResult {
     let mut was_member = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let belongs = {
+        let is_member = {
             let machine = store.shared().read_machine();
             machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
         };
 
-        if was_member && !belongs {
+        if was_member && !is_member {
             store.shared().fail(Failure::Removed { witness: "its own log".into() });
             return Ok(());
         }
-        was_member = belongs;
+        was_member = is_member;
     }
 }
 
 fn in_conf_state(conf: &ConfState, id: MemberId) -> bool {
-    [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next]
-        .into_iter()
-        .any(|half| half.contains(&id))
+    [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next].into_iter().any(|ids| ids.contains(&id))
 }
 
 /// Announces this member's name and addresses if they changed with this start. With a bound key, always announces its
 /// key hash, and repeats that (see [`reannounce_key`]) because older members may have dropped it.
-pub async fn announce(store: Store, mut this: Member, is_bound: bool) -> TaskResult {
+pub async fn announce(store: Store, mut own_record: Member, is_bound: bool) -> TaskResult {
     let mut leadership = store.leadership();
     loop {
         let has_leader = leadership.wait_for(|leadership| leadership.leader.is_some());
         if tokio::time::timeout(NO_LEADER_TIMEOUT, has_leader).await.is_err() {
-            store.announce_to_peers(&this).await;
+            store.announce_to_peers(&own_record).await;
             continue;
         }
 
         let trigger = AnnounceTrigger::current(&store);
-        if let Some(known) = store.record(this.id) {
-            this.learner = known.learner;
+        if let Some(stored) = store.record(own_record.id) {
+            own_record.learner = stored.learner;
             if !is_bound {
-                this.key_hash = known.key_hash.clone();
+                own_record.key_hash = stored.key_hash.clone();
             }
-            if (known == this && !is_bound) || submit_record(&store, this.clone()).await {
+            if (stored == own_record && !is_bound) || submit_record(&store, own_record.clone()).await {
                 if is_bound {
-                    reannounce_key(store, this, trigger).await?;
+                    reannounce_key(store, own_record, trigger).await?;
                 }
                 return Ok(());
             }
@@ -234,7 +232,7 @@ impl AnnounceTrigger {
 /// enough: a member that ran an older version during the last announcement has dropped the key, from its snapshots too.
 /// Once upgraded, that member announces its own key, which triggers the others. Announcing a known key changes nothing,
 /// so the exchange terminates.
-async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) -> TaskResult {
+async fn reannounce_key(store: Store, own_record: Member, mut last: AnnounceTrigger) -> TaskResult {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let current = AnnounceTrigger::current(&store);
@@ -243,8 +241,8 @@ async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) -
         }
 
         // Takes the other fields from the current record, since an operator may have changed them.
-        let Some(known) = store.record(this.id) else { continue };
-        if submit_record(&store, Member { key_hash: this.key_hash.clone(), ..known }).await {
+        let Some(stored) = store.record(own_record.id) else { continue };
+        if submit_record(&store, Member { key_hash: own_record.key_hash.clone(), ..stored }).await {
             last = current;
         }
     }

@@ -20,7 +20,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a running member acknowledges an entry.
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn unknown(id: MemberId) -> Error {
+fn member_not_found(id: MemberId) -> Error {
     member_error(id, MemberCode::NotFound, "there is no such member")
 }
 
@@ -38,7 +38,7 @@ impl Store {
             MemberChange::Update(member) => {
                 let old = match self.record(member.id) {
                     Some(old) => old,
-                    None if self.was_removed(member.id) => return Err(unknown(member.id)),
+                    None if self.was_removed(member.id) => return Err(member_not_found(member.id)),
                     // The member may be in entries that this leader has not applied yet.
                     None => return Err(Error::NotLeader),
                 };
@@ -90,7 +90,7 @@ impl Store {
         let voters = {
             let machine = self.shared().read_machine();
             if !machine.members.contains_key(&id) {
-                return Err(unknown(id));
+                return Err(member_not_found(id));
             }
             machine.conf_state.voters.clone()
         };
@@ -116,7 +116,7 @@ impl Store {
     }
 
     async fn promote(&self, id: MemberId) -> Result<(), Error> {
-        self.record(id).ok_or_else(|| unknown(id))?;
+        self.record(id).ok_or_else(|| member_not_found(id))?;
         if self.conf_reflects(id, ConfChangeType::AddNode) {
             return Err(member_error(id, MemberCode::NotLearner, "it is already a voter"));
         }
@@ -131,7 +131,7 @@ impl Store {
 
         let current = self.shared().read_machine().conf_state.voters.clone();
         for id in &desired {
-            self.record(*id).ok_or_else(|| unknown(*id))?;
+            self.record(*id).ok_or_else(|| member_not_found(*id))?;
             if !current.contains(id) {
                 self.check_caught_up(*id).await?;
             }
@@ -145,9 +145,9 @@ impl Store {
             return Err(Error::NotLeader);
         }
 
-        let leaves_last = (!desired.contains(&self.id())).then(|| self.id());
+        let deferred_removal = (!desired.contains(&self.id())).then(|| self.id());
         let added = desired.iter().filter(|id| !current.contains(id)).map(|id| (*id, ConfChangeType::AddNode));
-        let removed = current.iter().filter(|id| !desired.contains(id) && Some(**id) != leaves_last);
+        let removed = current.iter().filter(|id| !desired.contains(id) && Some(**id) != deferred_removal);
         let steps: Vec<_> = added.chain(removed.map(|id| (*id, ConfChangeType::RemoveNode))).collect();
         if !steps.is_empty() {
             self.change(&steps).await?;
@@ -158,7 +158,7 @@ impl Store {
             self.mark_promoted(id).await?;
         }
         // The new members can vote now, so one of them can become leader and remove this one.
-        if leaves_last.is_some() { Err(Error::NotLeader) } else { Ok(()) }
+        if deferred_removal.is_some() { Err(Error::NotLeader) } else { Ok(()) }
     }
 
     /// Commits a no-op after the change, so that the remaining members have it on disk and never need the removed ones,
@@ -244,8 +244,8 @@ impl Store {
 
         self.shared().input(Input::TransferTo(to));
         let mut leadership = self.leadership();
-        let moved = leadership.wait_for(|state| state.leader.is_some_and(|id| id != self.id()));
-        match tokio::time::timeout(Duration::from_secs(3), moved).await {
+        let transferred = leadership.wait_for(|state| state.leader.is_some_and(|id| id != self.id()));
+        match tokio::time::timeout(Duration::from_secs(3), transferred).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(member_error(to, MemberCode::Undecided, "it did not take over within 3 s")),
         }
@@ -258,8 +258,8 @@ impl Store {
 
         while tokio::time::Instant::now() < deadline {
             self.shared().input(Input::Change(conf_change(steps)));
-            let done = applied.wait_for(|_| steps.iter().all(|(id, change)| self.conf_reflects(*id, *change)));
-            if tokio::time::timeout(POLL_INTERVAL, done).await.is_ok() {
+            let reflected = applied.wait_for(|_| steps.iter().all(|(id, change)| self.conf_reflects(*id, *change)));
+            if tokio::time::timeout(POLL_INTERVAL, reflected).await.is_ok() {
                 return Ok(());
             }
             if !self.leadership().borrow().is_leader() {
@@ -294,14 +294,14 @@ pub async fn auto_promote(store: Store) -> TaskResult {
         leadership.wait_for(Leadership::is_leader).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
 
-        let ready: Vec<_> = {
+        let candidates: Vec<_> = {
             let machine = store.shared().read_machine();
             let learners = machine.conf_state.learners.iter();
             learners.filter(|id| machine.members.get(id).is_some_and(|member| !member.learner)).copied().collect()
         };
 
         let mut steps = Vec::new();
-        for id in ready {
+        for id in candidates {
             if store.has_caught_up(id).await {
                 steps.push((id, ConfChangeType::AddNode));
             }

@@ -39,7 +39,7 @@ impl RecordRef {
 const BLOCK_BYTES: usize = 64 << 10;
 const _: () = assert!(BLOCK_BYTES <= 1 << 16, "an offset takes two bytes");
 /// A record larger than this fraction of a block gets a dedicated block.
-const LARGE_PART: usize = 4;
+const LARGE_RECORD_DIVISOR: usize = 4;
 
 pub struct Blocks {
     blocks: Slab<Block>,
@@ -120,12 +120,12 @@ impl Blocks {
             }
         };
 
-        let at = self.append(block, record);
+        let location = self.append(block, record);
         self.newest = (!self.is_large(needed)).then_some(block);
         if self.newest.is_none() {
             self.close(block);
         }
-        at
+        location
     }
 
     /// Adds a version that is no longer part of the history.
@@ -133,9 +133,9 @@ impl Blocks {
         let needed = record.size() + NUMBERS_MAX;
         if self.is_large(needed) {
             let block = self.open(needed, false);
-            let at = self.append(block, record);
+            let location = self.append(block, record);
             self.close(block);
-            return at;
+            return location;
         }
 
         if let Some(open) = self.settling.filter(|open| !self.has_space(*open, needed)) {
@@ -151,7 +151,7 @@ impl Blocks {
     }
 
     fn is_large(&self, needed: usize) -> bool {
-        needed > self.block_bytes / LARGE_PART
+        needed > self.block_bytes / LARGE_RECORD_DIVISOR
     }
 
     fn open(&mut self, needed: usize, is_in_history: bool) -> u32 {
@@ -194,39 +194,39 @@ impl Blocks {
         self.free_or_queue(number);
     }
 
-    fn bytes_at(&self, at: RecordRef) -> &[u8] {
-        self.blocks.get(at.block).map_or(&[], |block| &block.memory.bytes()[at.offset as usize..])
+    fn bytes_at(&self, location: RecordRef) -> &[u8] {
+        self.blocks.get(location.block).map_or(&[], |block| &block.memory.bytes()[location.offset as usize..])
     }
 
-    pub fn get(&self, at: RecordRef) -> Record<'_> {
-        Record::decode(self.bytes_at(at)).0
+    pub fn get(&self, location: RecordRef) -> Record<'_> {
+        Record::decode(self.bytes_at(location)).0
     }
 
     /// The last of these versions of a key, which are in order, unless it is a deletion.
     pub fn newest(&self, versions: &[RecordRef]) -> Option<(RecordRef, Record<'_>)> {
-        let at = *versions.last()?;
-        Some((at, self.get(at))).filter(|(_, record)| !record.is_tombstone())
+        let location = *versions.last()?;
+        Some((location, self.get(location))).filter(|(_, record)| !record.is_tombstone())
     }
 
-    pub fn key(&self, at: RecordRef) -> &[u8] {
-        split_key(self.bytes_at(at)).0
+    pub fn key(&self, location: RecordRef) -> &[u8] {
+        split_key(self.bytes_at(location)).0
     }
 
     /// The pair at a location. It shares the block's memory, unless the block is still open.
-    pub fn pair(&self, at: RecordRef, record: Record<'_>) -> KeyValue {
-        match self.blocks.get(at.block).map(|block| &block.memory) {
+    pub fn pair(&self, location: RecordRef, record: Record<'_>) -> KeyValue {
+        match self.blocks.get(location.block).map(|block| &block.memory) {
             Some(Memory::Full(bytes)) => record.slice_of(bytes),
             _ => record.to_pair(),
         }
     }
 
     /// Releases a version that is no longer referenced.
-    pub fn release(&mut self, at: RecordRef) {
-        let length = Record::decode(self.bytes_at(at)).1;
-        if let Some(block) = self.blocks.get_mut(at.block) {
+    pub fn release(&mut self, location: RecordRef) {
+        let length = Record::decode(self.bytes_at(location)).1;
+        if let Some(block) = self.blocks.get_mut(location.block) {
             block.live = block.live.saturating_sub(length);
         }
-        self.free_or_queue(at.block);
+        self.free_or_queue(location.block);
     }
 
     /// Frees an unreferenced block, or queues it for cleaning once a third of it is dead.
@@ -281,9 +281,9 @@ impl Blocks {
         let first = |number: &u32| self.blocks.get(*number).map(|block| Record::decode(block.memory.bytes()).0);
         // A revision's records may start at the end of the block preceding the first block that starts with that
         // revision.
-        let later =
+        let first_later =
             self.history.partition_point(|block| first(block).is_some_and(|record| record.mod_revision < start));
-        let blocks = self.history.range(later.saturating_sub(1)..);
+        let blocks = self.history.range(first_later.saturating_sub(1)..);
         blocks.flat_map(move |block| self.records(*block)).skip_while(move |(_, record)| record.mod_revision < start)
     }
 
@@ -301,13 +301,15 @@ impl Blocks {
     /// The locations in the next block to clean. Move the referenced ones with [`Blocks::relocate`], then free the
     /// block with [`Blocks::cleaned`].
     pub fn to_clean(&self) -> Vec<RecordRef> {
-        self.sparse.front().map_or_else(Vec::new, |block| self.records(*block).map(|(at, _)| at).collect())
+        self.sparse.front().map_or_else(Vec::new, |block| self.records(*block).map(|(location, _)| location).collect())
     }
 
     /// Copies a version to a settled block.
-    pub fn relocate(&mut self, at: RecordRef) -> RecordRef {
-        let Some(Memory::Full(bytes)) = self.blocks.get(at.block).map(|block| &block.memory) else { return at };
-        let bytes = bytes.slice(at.offset as usize..);
+    pub fn relocate(&mut self, location: RecordRef) -> RecordRef {
+        let Some(Memory::Full(bytes)) = self.blocks.get(location.block).map(|block| &block.memory) else {
+            return location;
+        };
+        let bytes = bytes.slice(location.offset as usize..);
         self.settle(&Record::decode(&bytes).0)
     }
 
@@ -331,9 +333,9 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let rest = self.bytes.get(self.offset..).filter(|rest| !rest.is_empty())?;
         let (record, length) = Record::decode(rest);
-        let at = RecordRef::new(self.block, self.offset);
+        let location = RecordRef::new(self.block, self.offset);
         self.offset += length;
-        Some((at, record))
+        Some((location, record))
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     kv: &'a Kv,
-    at: RecordRef,
+    location: RecordRef,
     record: Record<'a>,
 }
 
@@ -26,15 +26,15 @@ impl Change<'_> {
     /// The watch event for this change.
     pub fn event(&self) -> Arc<Event> {
         let kind = if self.record.is_tombstone() { EventKind::Delete } else { EventKind::Put };
-        Arc::new(Event::new(kind, self.kv.pair(self.at, self.record), self.before()))
+        Arc::new(Event::new(kind, self.kv.pair(self.location, self.record), self.previous_version()))
     }
 
     /// The previous version, if the key existed. Compaction retains it as long as the change.
-    fn before(&self) -> Option<Arc<KeyValue>> {
+    fn previous_version(&self) -> Option<Arc<KeyValue>> {
         let versions = self.kv.index.get(&self.kv.blocks, self.record.key);
-        let place = versions.iter().rposition(|at| *at == self.at)?;
-        let (at, record) = self.kv.blocks.newest(&versions[..place])?;
-        Some(self.kv.pair(at, record))
+        let position = versions.iter().rposition(|location| *location == self.location)?;
+        let (location, record) = self.kv.blocks.newest(&versions[..position])?;
+        Some(self.kv.pair(location, record))
     }
 }
 
@@ -45,6 +45,6 @@ impl Kv {
             return None;
         }
         let changes = self.blocks.history_from(start.max(self.compacted + 1));
-        Some(changes.map(|(at, record)| Change { kv: self, at, record }))
+        Some(changes.map(|(location, record)| Change { kv: self, location, record }))
     }
 }

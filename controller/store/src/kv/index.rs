@@ -24,26 +24,26 @@ pub struct Index {
 struct Leaf {
     /// Location of each key's newest version, in key order. [`RecordRef::list`] is the number of the key's list plus
     /// one, if it has one.
-    places: Vec<RecordRef>,
+    entries: Vec<RecordRef>,
     /// All versions of the keys that have several, oldest first.
     lists: Slab<Vec<RecordRef>>,
 }
 
 impl Leaf {
     fn find(&self, blocks: &Blocks, key: &[u8]) -> Result<usize, usize> {
-        self.places.binary_search_by(|place| blocks.key(*place).cmp(key))
+        self.entries.binary_search_by(|entry| blocks.key(*entry).cmp(key))
     }
 
     /// The versions of the key at a position, oldest first.
-    fn versions(&self, place: usize) -> &[RecordRef] {
-        match self.places[place].list.checked_sub(1) {
+    fn versions(&self, position: usize) -> &[RecordRef] {
+        match self.entries[position].list.checked_sub(1) {
             Some(list) => self.lists.get(list.into()).map_or(&[], |list| list),
-            None => std::slice::from_ref(&self.places[place]),
+            None => std::slice::from_ref(&self.entries[position]),
         }
     }
 
     /// Creates the entry for a key with these versions.
-    fn place_of(&mut self, versions: Vec<RecordRef>) -> Option<RecordRef> {
+    fn new_entry(&mut self, versions: Vec<RecordRef>) -> Option<RecordRef> {
         let newest = *versions.last()?;
         let list = match versions.len() {
             1 => 0,
@@ -54,47 +54,47 @@ impl Leaf {
     }
 
     /// Takes the versions out of an entry.
-    fn take(&mut self, place: RecordRef) -> Vec<RecordRef> {
-        match place.list.checked_sub(1) {
+    fn take(&mut self, entry: RecordRef) -> Vec<RecordRef> {
+        match entry.list.checked_sub(1) {
             Some(list) => self.lists.remove(list.into()).unwrap_or_default(),
-            None => vec![place],
+            None => vec![entry],
         }
     }
 
     /// Inserts a new key. A full leaf is split, and its upper part is returned.
-    fn insert(&mut self, place: usize, at: RecordRef, leaf_keys: usize) -> Option<Leaf> {
-        let len = self.places.len();
+    fn insert(&mut self, position: usize, location: RecordRef, leaf_keys: usize) -> Option<Leaf> {
+        let len = self.entries.len();
         if len < leaf_keys {
-            self.places.insert(place, at);
+            self.entries.insert(position, location);
             return None;
         }
 
         // Keys are often inserted in order, so appending leaves the lower leaf full.
-        let split = if place == len { place } else { len / 2 };
+        let split = if position == len { position } else { len / 2 };
         let mut upper = Leaf::default();
-        let places = self.places.split_off(split);
-        upper.extend(self, places);
-        self.places.shrink_to_fit();
+        let entries = self.entries.split_off(split);
+        upper.extend(self, entries);
+        self.entries.shrink_to_fit();
 
-        if place <= split && split < leaf_keys {
-            self.places.insert(place, at);
+        if position <= split && split < leaf_keys {
+            self.entries.insert(position, location);
         } else {
-            upper.places.insert(place - split, at);
+            upper.entries.insert(position - split, location);
         }
         Some(upper)
     }
 
     /// Appends entries moved from another leaf.
-    fn extend(&mut self, other: &mut Leaf, places: Vec<RecordRef>) {
-        for place in places {
-            let place = match place.list {
-                0 => Some(place),
+    fn extend(&mut self, other: &mut Leaf, entries: Vec<RecordRef>) {
+        for entry in entries {
+            let entry = match entry.list {
+                0 => Some(entry),
                 _ => {
-                    let versions = other.take(place);
-                    self.place_of(versions)
+                    let versions = other.take(entry);
+                    self.new_entry(versions)
                 }
             };
-            self.places.extend(place);
+            self.entries.extend(entry);
         }
     }
 }
@@ -122,8 +122,8 @@ impl Index {
 
     /// The versions of a key, oldest first.
     pub fn get(&self, blocks: &Blocks, key: &[u8]) -> &[RecordRef] {
-        let found = self.leaf(key).and_then(|(_, leaf)| Some((leaf, leaf.find(blocks, key).ok()?)));
-        found.map_or(&[], |(leaf, place)| leaf.versions(place))
+        let entry = self.leaf(key).and_then(|(_, leaf)| Some((leaf, leaf.find(blocks, key).ok()?)));
+        entry.map_or(&[], |(leaf, position)| leaf.versions(position))
     }
 
     /// Adds the newest version of a key. `write` receives the existing ones, oldest first, and returns the new one's
@@ -137,18 +137,18 @@ impl Index {
         let leaf_keys = self.leaf_keys;
         let Some((_, leaf)) = self.leaf_mut(key) else { return };
         match leaf.find(blocks, key) {
-            Ok(place) => {
-                let mut versions = leaf.take(leaf.places[place]);
+            Ok(position) => {
+                let mut versions = leaf.take(leaf.entries[position]);
                 versions.push(write(blocks, &versions));
-                if let Some(newest) = leaf.place_of(versions) {
-                    leaf.places[place] = newest;
+                if let Some(newest) = leaf.new_entry(versions) {
+                    leaf.entries[position] = newest;
                 }
             }
-            Err(place) => {
-                let upper = leaf.insert(place, write(blocks, &[]), leaf_keys);
+            Err(position) => {
+                let upper = leaf.insert(position, write(blocks, &[]), leaf_keys);
                 self.len += 1;
-                if let Some((least, upper)) = upper.and_then(|upper| Some((*upper.places.first()?, upper))) {
-                    self.leaves.insert(blocks.key(least).into(), upper);
+                if let Some((first_entry, upper)) = upper.and_then(|upper| Some((*upper.entries.first()?, upper))) {
+                    self.leaves.insert(blocks.key(first_entry).into(), upper);
                 }
             }
         }
@@ -156,14 +156,14 @@ impl Index {
 
     /// Adds a key with its versions, oldest first. It must sort after all existing keys.
     pub fn append(&mut self, key: &[u8], versions: &[RecordRef]) {
-        let is_full = self.leaves.last_key_value().is_none_or(|(_, leaf)| leaf.places.len() >= self.leaf_keys);
+        let is_full = self.leaves.last_key_value().is_none_or(|(_, leaf)| leaf.entries.len() >= self.leaf_keys);
         if is_full {
             self.leaves.insert(key.into(), Leaf::default());
         }
         let Some(mut last) = self.leaves.last_entry() else { return };
-        let place = last.get_mut().place_of(versions.to_vec());
-        self.len += place.is_some() as usize;
-        last.get_mut().places.extend(place);
+        let entry = last.get_mut().new_entry(versions.to_vec());
+        self.len += entry.is_some() as usize;
+        last.get_mut().entries.extend(entry);
     }
 
     /// Removes and returns the oldest versions of a key, and the key itself with its last version. `count` receives all
@@ -174,39 +174,39 @@ impl Index {
         key: &[u8],
         count: impl FnOnce(&[RecordRef]) -> usize,
     ) -> Vec<RecordRef> {
-        let Some((least, leaf)) = self.leaf_mut(key) else { return Vec::new() };
-        let Ok(place) = leaf.find(blocks, key) else { return Vec::new() };
-        let versions = leaf.versions(place);
+        let Some((lower_bound, leaf)) = self.leaf_mut(key) else { return Vec::new() };
+        let Ok(position) = leaf.find(blocks, key) else { return Vec::new() };
+        let versions = leaf.versions(position);
         let count = count(versions).min(versions.len());
         if count == 0 {
             return Vec::new();
         }
 
-        let mut gone = leaf.take(leaf.places[place]);
-        let mut remaining = gone.split_off(count);
+        let mut removed = leaf.take(leaf.entries[position]);
+        let mut remaining = removed.split_off(count);
         remaining.shrink_to_fit();
-        match leaf.place_of(remaining) {
-            Some(newest) => leaf.places[place] = newest,
+        match leaf.new_entry(remaining) {
+            Some(newest) => leaf.entries[position] = newest,
             None => {
-                leaf.places.remove(place);
-                let least = least.to_vec();
+                leaf.entries.remove(position);
+                let lower_bound = lower_bound.to_vec();
                 self.len -= 1;
-                self.merge_or_shrink(&least);
+                self.merge_or_shrink(&lower_bound);
             }
         }
-        gone
+        removed
     }
 
     /// Relocates a version if it is still referenced. `to` moves it and returns the new location.
     pub fn relocate(&mut self, blocks: &mut Blocks, from: RecordRef, to: impl FnOnce(&mut Blocks) -> RecordRef) {
         let Some((_, leaf)) = self.leaf_mut(blocks.key(from)) else { return };
-        let Ok(place) = leaf.find(blocks, blocks.key(from)) else { return };
-        let Some(of_key) = leaf.versions(place).iter().position(|at| *at == from) else { return };
+        let Ok(position) = leaf.find(blocks, blocks.key(from)) else { return };
+        let Some(version_index) = leaf.versions(position).iter().position(|location| *location == from) else { return };
 
-        let mut versions = leaf.take(leaf.places[place]);
-        versions[of_key] = to(blocks);
-        if let Some(newest) = leaf.place_of(versions) {
-            leaf.places[place] = newest;
+        let mut versions = leaf.take(leaf.entries[position]);
+        versions[version_index] = to(blocks);
+        if let Some(newest) = leaf.new_entry(versions) {
+            leaf.entries[position] = newest;
         }
     }
 
@@ -217,58 +217,60 @@ impl Index {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = &'a [RecordRef]> + use<'a> {
-        let before = |key: &[u8], leaf: &Leaf| leaf.places.partition_point(|place| blocks.key(*place) < key);
-        let (least, skip) = self.leaf(start).map_or((&[][..], 0), |(least, leaf)| (least, before(start, leaf)));
+        let count_before = |key: &[u8], leaf: &Leaf| leaf.entries.partition_point(|entry| blocks.key(*entry) < key);
+        let (lower_bound, skip) =
+            self.leaf(start).map_or((&[][..], 0), |(lower_bound, leaf)| (lower_bound, count_before(start, leaf)));
         let stop = end.filter(|end| *end > start).map_or(Bound::Unbounded, Bound::Excluded);
         let is_empty = end.is_some_and(|end| end <= start);
 
-        let leaves = self.leaves.range::<[u8], _>((Bound::Included(least), stop));
+        let leaves = self.leaves.range::<[u8], _>((Bound::Included(lower_bound), stop));
         // Only the last leaf can hold keys that are not before the end.
-        let last = leaves.clone().next_back().map(|(least, leaf)| {
-            let places = end.map_or(leaf.places.len(), |end| before(end, leaf));
-            (&**least, places)
+        let last = leaves.clone().next_back().map(|(lower_bound, leaf)| {
+            let count = end.map_or(leaf.entries.len(), |end| count_before(end, leaf));
+            (&**lower_bound, count)
         });
         let leaves = leaves.take_while(move |_| !is_empty).enumerate();
 
-        leaves.flat_map(move |(i, (least, leaf))| {
-            let last = last.filter(|(last, _)| std::ptr::eq(*last, &**least));
-            let until = last.map_or(leaf.places.len(), |(_, places)| places);
+        leaves.flat_map(move |(i, (lower_bound, leaf))| {
+            let last = last.filter(|(last, _)| std::ptr::eq(*last, &**lower_bound));
+            let until = last.map_or(leaf.entries.len(), |(_, count)| count);
             let from = if i == 0 { skip.min(until) } else { 0 };
-            (from..until).map(move |place| leaf.versions(place))
+            (from..until).map(move |position| leaf.versions(position))
         })
     }
 
     fn leaf(&self, key: &[u8]) -> Option<(&[u8], &Leaf)> {
-        let (least, leaf) = self.leaves.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        Some((least, leaf))
+        let (lower_bound, leaf) = self.leaves.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        Some((lower_bound, leaf))
     }
 
     fn leaf_mut(&mut self, key: &[u8]) -> Option<(&[u8], &mut Leaf)> {
-        let (least, leaf) = self.leaves.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        Some((least, leaf))
+        let (lower_bound, leaf) =
+            self.leaves.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        Some((lower_bound, leaf))
     }
 
     /// Merges a nearly empty leaf into its predecessor, or shrinks its allocation.
-    fn merge_or_shrink(&mut self, least: &[u8]) {
-        let Some(leaf) = self.leaves.get_mut(least) else { return };
-        let len = leaf.places.len();
-        if leaf.places.capacity() > 4 * len + 8 {
-            leaf.places.shrink_to(2 * len);
+    fn merge_or_shrink(&mut self, lower_bound: &[u8]) {
+        let Some(leaf) = self.leaves.get_mut(lower_bound) else { return };
+        let len = leaf.entries.len();
+        if leaf.entries.capacity() > 4 * len + 8 {
+            leaf.entries.shrink_to(2 * len);
         }
 
-        if least.is_empty() || len > self.leaf_keys / 8 {
+        if lower_bound.is_empty() || len > self.leaf_keys / 8 {
             return;
         }
 
-        let before = self.leaves.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(least))).next_back();
-        if before.is_none_or(|(_, before)| before.places.len() + len > self.leaf_keys / 2) && len > 0 {
+        let previous = self.leaves.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(lower_bound))).next_back();
+        if previous.is_none_or(|(_, previous)| previous.entries.len() + len > self.leaf_keys / 2) && len > 0 {
             return;
         }
 
-        let mut rest = self.leaves.remove(least).unwrap_or_default();
-        if let Some((_, before)) = self.leaf_mut(least) {
-            let places = std::mem::take(&mut rest.places);
-            before.extend(&mut rest, places);
+        let mut merged = self.leaves.remove(lower_bound).unwrap_or_default();
+        if let Some((_, previous)) = self.leaf_mut(lower_bound) {
+            let entries = std::mem::take(&mut merged.entries);
+            previous.extend(&mut merged, entries);
         }
     }
 }

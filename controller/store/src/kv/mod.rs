@@ -64,43 +64,43 @@ impl Kv {
 
         let pairs: Vec<KeyValue> = pairs.collect();
         // Compacted versions are dropped here, because a sweep finds them through history that is no longer available.
-        let unreadable = |of_key: &[KeyValue]| sweep::unreadable(of_key.iter().map(Record::of), compacted);
-        let pairs = pairs.chunk_by(|a, b| a.key == b.key).flat_map(|of_key| &of_key[unreadable(of_key)..]);
+        let unreadable = |versions: &[KeyValue]| sweep::unreadable(versions.iter().map(Record::of), compacted);
+        let pairs = pairs.chunk_by(|a, b| a.key == b.key).flat_map(|versions| &versions[unreadable(versions)..]);
         let pairs: Vec<&KeyValue> = pairs.collect();
-        let places = kv.store_versions(&pairs);
+        let locations = kv.store_versions(&pairs);
 
-        let mut done = 0;
-        for of_key in pairs.chunk_by(|a, b| a.key == b.key) {
-            let Some(newest) = of_key.last().map(|pair| Record::of(pair)) else { continue };
-            kv.size += of_key.iter().map(|pair| Record::of(pair).size()).sum::<usize>();
+        let mut offset = 0;
+        for versions in pairs.chunk_by(|a, b| a.key == b.key) {
+            let Some(newest) = versions.last().map(|pair| Record::of(pair)) else { continue };
+            kv.size += versions.iter().map(|pair| Record::of(pair).size()).sum::<usize>();
             if !newest.is_tombstone() {
                 kv.leases.attach(newest.lease, newest.key);
                 kv.live += newest.size();
             }
-            kv.index.append(newest.key, &places[done..done + of_key.len()]);
-            done += of_key.len();
+            kv.index.append(newest.key, &locations[offset..offset + versions.len()]);
+            offset += versions.len();
         }
         kv
     }
 
     /// Stores versions in blocks: those after the compaction in revision order for watches, the rest in any order.
     fn store_versions(&mut self, pairs: &[&KeyValue]) -> Vec<RecordRef> {
-        let mut places: Vec<_> = pairs.iter().map(|_| RecordRef::default()).collect();
+        let mut locations: Vec<_> = pairs.iter().map(|_| RecordRef::default()).collect();
         let mut changes = Vec::new();
-        for (pair, place) in pairs.iter().zip(&mut places) {
+        for (pair, location) in pairs.iter().zip(&mut locations) {
             if pair.mod_revision > self.compacted {
-                changes.push((pair, place));
+                changes.push((pair, location));
             } else {
-                *place = self.blocks.settle(&Record::of(pair));
+                *location = self.blocks.settle(&Record::of(pair));
             }
         }
 
         // The sort is stable, so key order is preserved within a revision.
         changes.sort_by_key(|(pair, _)| pair.mod_revision);
-        for (pair, place) in changes {
-            *place = self.blocks.push(&Record::of(pair));
+        for (pair, location) in changes {
+            *location = self.blocks.push(&Record::of(pair));
         }
-        places
+        locations
     }
 
     pub fn revision(&self) -> Revision {
@@ -126,25 +126,25 @@ impl Kv {
     }
 
     /// Whether a key currently exists.
-    fn has(&self, key: &[u8]) -> bool {
+    fn contains_key(&self, key: &[u8]) -> bool {
         self.blocks.newest(self.index.get(&self.blocks, key)).is_some()
     }
 
     /// Converts a stored version to a shared pair.
-    fn pair(&self, at: RecordRef, record: Record<'_>) -> Arc<KeyValue> {
-        Arc::new(self.blocks.pair(at, record))
+    fn pair(&self, location: RecordRef, record: Record<'_>) -> Arc<KeyValue> {
+        Arc::new(self.blocks.pair(location, record))
     }
 
     fn put(&mut self, put: &Put, revision: Revision, events: &mut Vec<Arc<Event>>) -> Option<Arc<KeyValue>> {
         let mut prev = None;
-        let mut at = RecordRef::default();
+        let mut location = RecordRef::default();
         self.index.push(&mut self.blocks, &put.key, |blocks, versions| {
-            prev = blocks.newest(versions).map(|(at, record)| Arc::new(blocks.pair(at, record)));
-            at = blocks.push(&version(put, prev.as_deref(), revision));
-            at
+            prev = blocks.newest(versions).map(|(location, record)| Arc::new(blocks.pair(location, record)));
+            location = blocks.push(&version(put, prev.as_deref(), revision));
+            location
         });
 
-        let record = self.blocks.get(at);
+        let record = self.blocks.get(location);
         self.size += record.size();
         self.live += record.size();
         self.live -= prev.as_ref().map_or(0, |prev| Record::of(prev).size());
@@ -162,8 +162,9 @@ impl Kv {
     }
 
     fn delete(&mut self, range: &KeyRange, revision: Revision, events: &mut Vec<Arc<Event>>) -> Vec<Arc<KeyValue>> {
-        let gone: Vec<_> = self.read(range, Revision::MAX).map(|(at, record)| self.pair(at, record)).collect();
-        for kv in &gone {
+        let deleted: Vec<_> =
+            self.read(range, Revision::MAX).map(|(location, record)| self.pair(location, record)).collect();
+        for kv in &deleted {
             let tombstone = Record::tombstone(&kv.key, revision);
             self.size += kv.key.len();
             self.live -= kv.key.len() + kv.value.len();
@@ -176,7 +177,7 @@ impl Kv {
             let tombstone = Arc::new(tombstone.to_pair());
             events.push(Arc::new(Event::new(EventKind::Delete, tombstone, Some(kv.clone()))));
         }
-        gone
+        deleted
     }
 
     /// Finishes a change, advancing the revision if it had any effect.

@@ -17,13 +17,13 @@ impl Kv {
         Walk::Many(self.index.range(&self.blocks, &range.start, end))
     }
 
-    /// The pairs of a range as of `at`.
+    /// The pairs of a range as of `revision`.
     pub(super) fn read<'a>(
         &'a self,
         range: &KeyRange,
-        at: Revision,
+        revision: Revision,
     ) -> impl Iterator<Item = (RecordRef, Record<'a>)> + use<'a> {
-        self.walk(range).filter_map(move |versions| newest(&self.blocks, versions, at))
+        self.walk(range).filter_map(move |versions| newest(&self.blocks, versions, revision))
     }
 
     /// Whether `revision` (0 = the latest) can be read.
@@ -49,19 +49,19 @@ impl Kv {
         revision: Revision,
     ) -> Result<Vec<KeyValue>, Error> {
         self.check_revision(revision)?;
-        let at = if revision == 0 { Revision::MAX } else { revision };
+        let read_revision = if revision == 0 { Revision::MAX } else { revision };
         let pair = |key: &[u8]| {
-            let found = newest(&self.blocks, self.index.get(&self.blocks, key), at);
-            found.map(|(at, record)| self.blocks.pair(at, record))
+            let version = newest(&self.blocks, self.index.get(&self.blocks, key), read_revision);
+            version.map(|(location, record)| self.blocks.pair(location, record))
         };
         Ok(keys.into_iter().filter_map(pair).collect())
     }
 
     /// A read at a revision that was checked, or the latest: inside a transaction that includes the writes so far.
     pub(super) fn range_unchecked(&self, request: &RangeRequest) -> RangeResponse {
-        let at = if request.revision == 0 { Revision::MAX } else { request.revision };
+        let revision = if request.revision == 0 { Revision::MAX } else { request.revision };
         let mut response = RangeResponse { revision: self.revision, ..Default::default() };
-        let pairs = self.read(&request.range, at);
+        let pairs = self.read(&request.range, revision);
         if request.count_only {
             response.count = pairs.count();
             return response;
@@ -69,18 +69,18 @@ impl Kv {
 
         let is_key_order = request.sort == SortTarget::Key && !request.descending;
         // In ascending key order the limit can be applied while scanning; otherwise all pairs must be sorted first.
-        let keep = if is_key_order && request.limit > 0 { request.limit } else { usize::MAX };
+        let limit = if is_key_order && request.limit > 0 { request.limit } else { usize::MAX };
 
-        for (at, record) in pairs {
+        for (location, record) in pairs {
             response.count += 1;
             if !request.bounds.admit(record.create_revision, record.mod_revision) {
                 continue;
             }
-            if response.kvs.len() == keep {
+            if response.kvs.len() == limit {
                 response.more = true;
                 continue;
             }
-            response.kvs.push(self.blocks.pair(at, record));
+            response.kvs.push(self.blocks.pair(location, record));
         }
 
         if !is_key_order {
@@ -104,16 +104,16 @@ impl Kv {
         let mut has_keys = false;
         let all_hold = self.read(&compare.range, Revision::MAX).all(|(_, record)| {
             has_keys = true;
-            compares(compare, Some(&record))
+            evaluate_compare(compare, Some(&record))
         });
-        if has_keys { all_hold } else { compares(compare, None) }
+        if has_keys { all_hold } else { evaluate_compare(compare, None) }
     }
 }
 
-/// Of a key's versions, oldest first, the one that was current at `at`.
-fn newest<'a>(blocks: &'a Blocks, versions: &[RecordRef], at: Revision) -> Option<(RecordRef, Record<'a>)> {
-    let mut newest_first = versions.iter().rev().map(|at| (*at, blocks.get(*at)));
-    newest_first.find(|(_, record)| record.mod_revision <= at).filter(|(_, record)| !record.is_tombstone())
+/// Of a key's versions, oldest first, the one that was current at `revision`.
+fn newest<'a>(blocks: &'a Blocks, versions: &[RecordRef], revision: Revision) -> Option<(RecordRef, Record<'a>)> {
+    let mut newest_first = versions.iter().rev().map(|location| (*location, blocks.get(*location)));
+    newest_first.find(|(_, record)| record.mod_revision <= revision).filter(|(_, record)| !record.is_tombstone())
 }
 
 /// Iterates over the versions of a single key or of a range, without boxing.
@@ -145,7 +145,7 @@ fn sort(kvs: &mut [KeyValue], target: SortTarget, is_descending: bool) {
     }
 }
 
-fn compares(compare: &Compare, kv: Option<&Record>) -> bool {
+fn evaluate_compare(compare: &Compare, kv: Option<&Record>) -> bool {
     fn cmp<T: Ord + ?Sized>(op: CompareOp, left: &T, right: &T) -> bool {
         match op {
             CompareOp::Equal => left == right,

@@ -46,17 +46,17 @@ impl<'a> Record<'a> {
     }
 
     /// Appends it to a buffer.
-    pub fn encode(&self, to: &mut Vec<u8>) {
-        push_number(to, self.key.len() as u64);
-        to.extend_from_slice(self.key);
-        push_number(to, self.mod_revision);
-        push_number(to, self.version);
+    pub fn encode(&self, buffer: &mut Vec<u8>) {
+        push_number(buffer, self.key.len() as u64);
+        buffer.extend_from_slice(self.key);
+        push_number(buffer, self.mod_revision);
+        push_number(buffer, self.version);
         if !self.is_tombstone() {
-            push_number(to, self.mod_revision - self.create_revision);
-            push_number(to, self.lease as u64);
+            push_number(buffer, self.mod_revision - self.create_revision);
+            push_number(buffer, self.lease as u64);
         }
-        push_number(to, self.value.len() as u64);
-        to.extend_from_slice(self.value);
+        push_number(buffer, self.value.len() as u64);
+        buffer.extend_from_slice(self.value);
     }
 
     /// Decodes the record at the start of `data`, and returns it with its encoded length.
@@ -104,20 +104,20 @@ pub fn split_key(mut data: &[u8]) -> (&[u8], &[u8]) {
     data.split_at(length)
 }
 
-fn push_number(to: &mut Vec<u8>, mut number: u64) {
+fn push_number(buffer: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
-        to.push(number as u8 | 0x80);
+        buffer.push(number as u8 | 0x80);
         number >>= 7;
     }
-    to.push(number as u8);
+    buffer.push(number as u8);
 }
 
-fn take_number(from: &mut &[u8]) -> u64 {
+fn take_number(data: &mut &[u8]) -> u64 {
     let mut number = 0;
     let mut shift = 0;
 
-    while let Some((byte, rest)) = from.split_first() {
-        *from = rest;
+    while let Some((byte, rest)) = data.split_first() {
+        *data = rest;
         number |= u64::from(byte & 0x7f) << shift;
         if *byte < 0x80 {
             break;

@@ -11,15 +11,15 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 impl Kv {
-    /// Compacts history before `at`. Reads at `at` and later, and watches from `at + 1` on, still work.
-    pub fn compact(&mut self, at: Revision) -> Result<(), Error> {
-        if at > self.revision {
-            return Err(Error::Future { requested: at, current: self.revision });
+    /// Compacts history before `revision`. Reads at it and later, and watches from `revision + 1` on, still work.
+    pub fn compact(&mut self, revision: Revision) -> Result<(), Error> {
+        if revision > self.revision {
+            return Err(Error::Future { requested: revision, current: self.revision });
         }
-        if at <= self.compacted {
-            return Err(Error::Compacted { requested: at, oldest: self.compacted });
+        if revision <= self.compacted {
+            return Err(Error::Compacted { requested: revision, oldest: self.compacted });
         }
-        self.compacted = at;
+        self.compacted = revision;
         Ok(())
     }
 
@@ -30,15 +30,15 @@ impl Kv {
         }
 
         let mut dropped = 0;
-        let mut last = 0;
+        let mut last_revision = 0;
         let mut key = Vec::new();
         while let Some((_, change)) = self.blocks.oldest().filter(|(_, change)| change.mod_revision <= self.compacted) {
-            if change.mod_revision != last {
+            if change.mod_revision != last_revision {
                 if dropped == revisions {
                     return true;
                 }
                 dropped += 1;
-                last = change.mod_revision;
+                last_revision = change.mod_revision;
             }
             key.clear();
             key.extend_from_slice(change.key);
@@ -60,22 +60,24 @@ impl Kv {
 
     fn sweep_key(&mut self, key: &[u8]) {
         let blocks = &self.blocks;
-        let gone = self
-            .index
-            .drop_oldest(blocks, key, |versions| unreadable(versions.iter().map(|at| blocks.get(*at)), self.compacted));
-        for at in gone {
-            self.size -= self.blocks.get(at).size();
-            self.blocks.release(at);
+        let removed = self.index.drop_oldest(blocks, key, |versions| {
+            unreadable(versions.iter().map(|location| blocks.get(*location)), self.compacted)
+        });
+        for location in removed {
+            self.size -= self.blocks.get(location).size();
+            self.blocks.release(location);
         }
     }
 
     /// Relocates the live records of one sparse block, and frees it.
     fn clean(&mut self) {
-        for at in self.blocks.to_clean() {
-            if bug!("cleaning_loses_a_version") && self.index.get(&self.blocks, self.blocks.key(at)).contains(&at) {
-                self.index.drop_oldest(&self.blocks, self.blocks.key(at), <[_]>::len);
+        for location in self.blocks.to_clean() {
+            if bug!("cleaning_loses_a_version")
+                && self.index.get(&self.blocks, self.blocks.key(location)).contains(&location)
+            {
+                self.index.drop_oldest(&self.blocks, self.blocks.key(location), <[_]>::len);
             }
-            self.index.relocate(&mut self.blocks, at, |blocks| blocks.relocate(at));
+            self.index.relocate(&mut self.blocks, location, |blocks| blocks.relocate(location));
         }
         self.blocks.cleaned();
     }
@@ -90,23 +92,30 @@ impl Kv {
         self.pins = self.pins.saturating_sub(1);
     }
 
-    /// Up to `max` keys after `after`, with all their versions up to `at`. Snapshots use it to iterate without blocking
-    /// writes.
-    pub fn chunk_after(&self, after: Option<&Bytes>, max: usize, at: Revision) -> (Vec<Arc<KeyValue>>, Option<Bytes>) {
+    /// Up to `max` keys after `after`, with all their versions up to `revision`. Snapshots use it to iterate without
+    /// blocking writes.
+    pub fn chunk_after(
+        &self,
+        after: Option<&Bytes>,
+        max: usize,
+        revision: Revision,
+    ) -> (Vec<Arc<KeyValue>>, Option<Bytes>) {
         // The successor of a key is that key followed by a zero byte.
         let from = after.map_or_else(Vec::new, |after| [&after[..], &[0]].concat());
 
         let mut pairs = Vec::new();
         let mut last = None;
         for versions in self.index.range(&self.blocks, &from, None).take(max) {
-            let records = versions.iter().map(|at| (*at, self.blocks.get(*at)));
+            let records = versions.iter().map(|location| (*location, self.blocks.get(*location)));
             pairs.extend(
-                records.take_while(|(_, record)| record.mod_revision <= at).map(|(at, record)| self.pair(at, record)),
+                records
+                    .take_while(|(_, record)| record.mod_revision <= revision)
+                    .map(|(location, record)| self.pair(location, record)),
             );
             last = versions.last();
         }
 
-        (pairs, last.map(|at| Bytes::copy_from_slice(self.blocks.key(*at))))
+        (pairs, last.map(|location| Bytes::copy_from_slice(self.blocks.key(*location))))
     }
 }
 
@@ -123,37 +132,37 @@ where
     }
 }
 
-/// Hashes the data readable from `compacted` to `at`, so consistent replicas match regardless of sweep progress. Feed
-/// it every version in the order of [`Kv::chunk_after`].
+/// Hashes the data readable from `compacted` to `revision`, so consistent replicas match regardless of sweep progress.
+/// Feed it every version in the order of [`Kv::chunk_after`].
 pub struct Hasher {
     hasher: crc32fast::Hasher,
     compacted: Revision,
-    at: Revision,
+    revision: Revision,
     /// The current key's newest version at or before the compaction.
-    kept: Option<Arc<KeyValue>>,
+    base_version: Option<Arc<KeyValue>>,
 }
 
 impl Hasher {
-    pub fn new(compacted: Revision, at: Revision) -> Self {
+    pub fn new(compacted: Revision, revision: Revision) -> Self {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&compacted.to_be_bytes());
-        Hasher { hasher, compacted, at, kept: None }
+        Hasher { hasher, compacted, revision, base_version: None }
     }
 
     pub fn feed(&mut self, kv: &Arc<KeyValue>) {
-        if self.kept.as_ref().is_some_and(|kept| kept.key != kv.key) {
+        if self.base_version.as_ref().is_some_and(|base| base.key != kv.key) {
             self.flush();
         }
         if kv.mod_revision <= self.compacted {
-            self.kept = Some(kv.clone());
-        } else if kv.mod_revision <= self.at {
+            self.base_version = Some(kv.clone());
+        } else if kv.mod_revision <= self.revision {
             self.flush();
             digest(&mut self.hasher, kv);
         }
     }
 
     fn flush(&mut self) {
-        if let Some(kv) = self.kept.take().filter(|kv| kv.version != 0) {
+        if let Some(kv) = self.base_version.take().filter(|kv| kv.version != 0) {
             digest(&mut self.hasher, &kv);
         }
     }

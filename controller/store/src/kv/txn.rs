@@ -17,9 +17,9 @@ impl Kv {
             return Err(error);
         }
 
-        let next = self.revision + 1;
+        let next_revision = self.revision + 1;
         let mut events = Vec::new();
-        let mut response = self.run(txn, next, &mut events);
+        let mut response = self.run(txn, next_revision, &mut events);
         self.finish_change(&events);
         response.revision = self.revision;
         Ok((response, events))
@@ -29,9 +29,9 @@ impl Kv {
     #[cold]
     fn apply_partially(&mut self, txn: &Txn) {
         if let Some(Op::Put(put)) = self.branch(txn).first().cloned() {
-            let next = self.revision + 1;
+            let next_revision = self.revision + 1;
             let mut events = Vec::new();
-            self.put(&put, next, &mut events);
+            self.put(&put, next_revision, &mut events);
             self.finish_change(&events);
         }
     }
@@ -51,7 +51,7 @@ impl Kv {
                     if put.lease != 0 && !put.ignore_lease && !self.leases.contains(put.lease) {
                         return Err(Error::LeaseNotFound(put.lease));
                     }
-                    if (put.ignore_value || put.ignore_lease) && !self.has(&put.key) {
+                    if (put.ignore_value || put.ignore_lease) && !self.contains_key(&put.key) {
                         return Err(Error::KeyNotFound(text(&put.key)));
                     }
                     changed.put(&put.key)?;
@@ -96,8 +96,11 @@ impl Kv {
                     OpResponse::Put { prev: prev.filter(|_| put.prev_kv) }
                 }
                 Op::Delete(delete) => {
-                    let gone = self.delete(&delete.range, revision, events);
-                    OpResponse::Delete { deleted: gone.len(), prev: if delete.prev_kv { gone } else { Vec::new() } }
+                    let deleted = self.delete(&delete.range, revision, events);
+                    OpResponse::Delete {
+                        deleted: deleted.len(),
+                        prev: if delete.prev_kv { deleted } else { Vec::new() },
+                    }
                 }
                 Op::Range(range) => OpResponse::Range(self.range_unchecked(range)),
                 Op::Txn(nested) => match nested_plans.next() {

@@ -135,7 +135,7 @@ impl Index {
     }
 
     /// Adds events to the batches of these subscribers.
-    fn gather(
+    fn add_to_batches(
         feeds: &mut HashMap<u64, Sink>,
         subscriptions: &[Subscription],
         published: PublishedEvents,
@@ -165,7 +165,7 @@ impl Hub {
             let events: Vec<_> = events.iter().filter(is_in_range).cloned().collect();
             if !events.is_empty() {
                 let published = PublishedEvents { revision, events, ..Default::default() };
-                Index::gather(feeds, subscriptions, published, &mut touched);
+                Index::add_to_batches(feeds, subscriptions, published, &mut touched);
             }
         }
 
@@ -181,7 +181,7 @@ impl Hub {
             for (key, events) in by_key {
                 if let Some(subscriptions) = keys.get(key) {
                     let published = PublishedEvents { revision, events, ..Default::default() };
-                    Index::gather(feeds, subscriptions, published, &mut touched);
+                    Index::add_to_batches(feeds, subscriptions, published, &mut touched);
                 }
             }
         }
@@ -246,12 +246,12 @@ impl Hub {
         published: watch::Receiver<(u64, Revision)>,
     ) -> Result<Watcher, WatchError> {
         let start = if request.start_revision == 0 { kv.revision() + 1 } else { request.start_revision };
-        let Some(past) = kv.changes_from(start + bug!("watch_skips_a_revision") as u64) else {
+        let Some(history) = kv.changes_from(start + bug!("watch_skips_a_revision") as u64) else {
             return Err(WatchError::Compacted { requested: start, oldest: kv.compacted() + 1 });
         };
 
         let mut backlog: VecDeque<WatchBatch> = VecDeque::new();
-        for change in past.filter(|change| request.range.contains(change.key())) {
+        for change in history.filter(|change| request.range.contains(change.key())) {
             let revision = change.revision();
             match backlog.back_mut().filter(|batch| batch.revision == revision) {
                 Some(batch) => batch.events.push(change.event()),
@@ -320,26 +320,26 @@ impl Feed {
         from: Revision,
         events_max: usize,
     ) -> Result<CatchUp, WatchError> {
-        let Some(past) = kv.changes_from(from) else {
+        let Some(history) = kv.changes_from(from) else {
             return Err(WatchError::Compacted { requested: from, oldest: kv.compacted() + 1 });
         };
 
-        let mut found = CatchUp { events: Vec::new(), next: from, joined: None };
-        for (scanned, change) in past.enumerate() {
-            let has_enough = scanned >= CHANGES_PER_SCAN || found.events.len() >= events_max;
-            if has_enough && change.revision() >= found.next {
-                return Ok(found);
+        let mut replay = CatchUp { events: Vec::new(), next: from, joined: None };
+        for (scanned, change) in history.enumerate() {
+            let has_enough = scanned >= CHANGES_PER_SCAN || replay.events.len() >= events_max;
+            if has_enough && change.revision() >= replay.next {
+                return Ok(replay);
             }
             if range.contains(change.key()) {
-                found.events.push(change.event());
+                replay.events.push(change.event());
             }
-            found.next = change.revision() + 1;
+            replay.next = change.revision() + 1;
         }
 
-        found.next = from.max(kv.revision() + 1);
-        found.joined = self.index.lock().join(self.id, range);
-        match found.joined {
-            Some(_) => Ok(found),
+        replay.next = from.max(kv.revision() + 1);
+        replay.joined = self.index.lock().join(self.id, range);
+        match replay.joined {
+            Some(_) => Ok(replay),
             None => Err(WatchError::Lagged { delivered: from - 1 }),
         }
     }

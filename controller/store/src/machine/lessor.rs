@@ -74,7 +74,7 @@ impl Lessor {
     }
 
     /// A lease's remaining time; 0 once expired.
-    pub fn left(&self, id: LeaseId, now_ms: u64) -> Option<LeaseTime> {
+    pub fn time_to_live(&self, id: LeaseId, now_ms: u64) -> Option<LeaseTime> {
         let tracked = self.leases.get(&id)?;
         let left_ms = tracked.deadline_ms.saturating_sub(now_ms).min(i64::MAX as u64) as i64;
         Some(LeaseTime { left_ms, granted_s: tracked.ttl_s })
@@ -82,12 +82,17 @@ impl Lessor {
 
     /// Up to `max` expired leases, the longest overdue first.
     pub fn due(&self, now_ms: u64, max: usize) -> Vec<LeaseId> {
-        self.by_deadline.iter().take_while(|(at, _)| *at <= now_ms).take(max).map(|(_, id)| *id).collect()
+        self.by_deadline
+            .iter()
+            .take_while(|(deadline_ms, _)| *deadline_ms <= now_ms)
+            .take(max)
+            .map(|(_, id)| *id)
+            .collect()
     }
 
     /// When the next lease is due.
     pub fn next_due_ms(&self) -> Option<u64> {
-        self.by_deadline.first().map(|(at, _)| *at)
+        self.by_deadline.first().map(|(deadline_ms, _)| *deadline_ms)
     }
 }
 
@@ -114,8 +119,8 @@ mod tests {
         assert_eq!(lessor.due(11_000, 9), [3, 1, 2]);
         assert_eq!(lessor.due(11_000, 2), [3, 1]);
         lessor.on_event(LeaseEvent::Revoked(3), 11_000);
-        assert_eq!(lessor.left(3, 11_000), None);
-        assert_eq!(lessor.left(2, 4_000), Some(LeaseTime { left_ms: 7_000, granted_s: 10 }));
+        assert_eq!(lessor.time_to_live(3, 11_000), None);
+        assert_eq!(lessor.time_to_live(2, 4_000), Some(LeaseTime { left_ms: 7_000, granted_s: 10 }));
         assert_eq!(lessor.next_due_ms(), Some(10_999));
     }
 

@@ -124,7 +124,7 @@ impl Machine {
                 outcome.events = events;
                 return Ok(response);
             }
-            CommandKind::Compact(at) => self.kv.compact(*at)?,
+            CommandKind::Compact(revision) => self.kv.compact(*revision)?,
             // A stale announcement, by the member or on its behalf, must not undo its removal.
             CommandKind::Member(member) if self.removed_keys.contains(&member.key_hash) => {
                 let problem = "its key belongs to a member that was removed from the group".to_owned();
@@ -163,14 +163,11 @@ impl Machine {
         session.last_index = index;
         let is_new = session.record(sequence);
 
-        if self.sessions.len() > SESSIONS_MAX
-            && let Some(idle) = self
-                .sessions
-                .iter()
-                .min_by_key(|(origin, session)| (session.last_index, **origin))
-                .map(|(origin, _)| *origin)
-        {
-            self.sessions.remove(&idle);
+        if self.sessions.len() > SESSIONS_MAX {
+            let least_recent = self.sessions.iter().min_by_key(|(origin, session)| (session.last_index, **origin));
+            if let Some((&idle_origin, _)) = least_recent {
+                self.sessions.remove(&idle_origin);
+            }
         }
         is_new
     }

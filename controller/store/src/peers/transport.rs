@@ -221,16 +221,16 @@ fn describe_status(status: &tonic::Status) -> String {
 }
 
 /// Takes one batch from the front of the queue, leaving the rest.
-fn batch(mut waiting: impl Iterator<Item = bytes::Bytes>) -> Vec<bytes::Bytes> {
-    let mut taken = Vec::new();
+fn take_batch(mut queued: impl Iterator<Item = bytes::Bytes>) -> Vec<bytes::Bytes> {
+    let mut batch = Vec::new();
     let mut bytes = 0;
     while bytes < BATCH_BYTES
-        && let Some(next) = waiting.next()
+        && let Some(next) = queued.next()
     {
         bytes += next.len();
-        taken.push(next);
+        batch.push(next);
     }
-    taken
+    batch
 }
 
 /// Keeps a stream of messages to one peer open until the transport forgets the peer.
@@ -257,7 +257,7 @@ async fn send_messages(
         let pump = async {
             while let Some(message) = next {
                 let waiting = std::iter::once(message).chain(std::iter::from_fn(|| messages.try_recv().ok())).take(256);
-                let encoded = batch(waiting.map(|message| message.encode_to_vec().into()));
+                let encoded = take_batch(waiting.map(|message| message.encode_to_vec().into()));
                 let item = pb::RaftMessages { from, cluster_id, messages: encoded };
                 if stream.send(item).await.is_err() {
                     return;
@@ -307,8 +307,8 @@ async fn send_snapshot(shared: Arc<Shared>, channel: Channel, message: Message) 
     shared.sending.hold(index);
     let sent = send_missing_chunks(&shared, channel, message).await;
 
-    let held = shared.clone();
-    let released = tokio::task::spawn_blocking(move || held.sending.release(&*held.disk, index)).await;
+    let task_shared = shared.clone();
+    let released = tokio::task::spawn_blocking(move || task_shared.sending.release(&*task_shared.disk, index)).await;
     if let Ok(Err(error)) = released {
         tracing::warn!("removing old snapshots of the store failed: {error}; will retry after the next snapshot");
     }
@@ -348,8 +348,9 @@ async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Me
     while !reply.done {
         if sent < size && sent < reply.have + WINDOW_BYTES {
             let chunk_bytes = shared.sizes.snapshot_chunk_bytes;
-            let (back, data) = blocking(move || read_chunk(&mut *file, chunk_bytes).map(|data| (file, data))).await?;
-            file = back;
+            let (returned_file, data) =
+                blocking(move || read_chunk(&mut *file, chunk_bytes).map(|data| (file, data))).await?;
+            file = returned_file;
             let count = data.len() as u64;
             if count == 0 {
                 return Err(format!("its file ends at byte {sent} of {size}"));
@@ -369,15 +370,15 @@ async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Me
 
 async fn next_reply(
     replies: &mut tonic::Streaming<pb::SnapshotAnswer>,
-    max: Duration,
+    timeout: Duration,
 ) -> Result<pb::SnapshotAnswer, String> {
-    let reply = with_timeout(max, replies.message()).await?.map_err(|status| describe_status(&status))?;
+    let reply = with_timeout(timeout, replies.message()).await?.map_err(|status| describe_status(&status))?;
     reply.ok_or_else(|| "the receiver closed the stream without a reply".to_owned())
 }
 
 /// Times out one step. There is no overall timeout, so a slow link may take any time while it makes progress.
-async fn with_timeout<T>(max: Duration, work: impl Future<Output = T>) -> Result<T, String> {
-    tokio::time::timeout(max, work).await.map_err(|_| format!("no progress for {} s", max.as_secs()))
+async fn with_timeout<T>(timeout: Duration, work: impl Future<Output = T>) -> Result<T, String> {
+    tokio::time::timeout(timeout, work).await.map_err(|_| format!("no progress for {} s", timeout.as_secs()))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, String> {
@@ -398,7 +399,7 @@ pub async fn deliver_proposals(
 ) -> TaskResult {
     let in_flight = Arc::new(Semaphore::new(FORWARDS_MAX));
     let mut leadership = shared.leadership.subscribe();
-    let mut led_by = None;
+    let mut last_leadership = None;
     let mut timer = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
 
     loop {
@@ -418,8 +419,8 @@ pub async fn deliver_proposals(
         }
 
         let current = leadership.borrow_and_update().clone();
-        if led_by != Some((current.term, current.leader)) {
-            led_by = Some((current.term, current.leader));
+        if last_leadership != Some((current.term, current.leader)) {
+            last_leadership = Some((current.term, current.leader));
             shared.pending.lock().send_all_again();
         }
 
@@ -433,7 +434,7 @@ pub async fn deliver_proposals(
             continue;
         }
 
-        let slot = in_flight.clone().acquire_owned().await?;
+        let permit = in_flight.clone().acquire_owned().await?;
         let shared = shared.clone();
         let channel = transport.channel_to(leader);
         tokio::spawn(async move {
@@ -447,7 +448,7 @@ pub async fn deliver_proposals(
                 drop(pending);
                 shared.pending_changed.notify_one();
             }
-            drop(slot);
+            drop(permit);
         });
     }
 }
@@ -456,10 +457,10 @@ pub async fn deliver_proposals(
 async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Proposal>]) -> bool {
     let Some(channel) = channel else { return false };
     let mut client = client(channel);
-    let mut left = proposals;
-    while !left.is_empty() {
-        let commands = batch(left.iter().map(|proposal| proposal.encoded.clone()));
-        left = &left[commands.len()..];
+    let mut remaining = proposals;
+    while !remaining.is_empty() {
+        let commands = take_batch(remaining.iter().map(|proposal| proposal.encoded.clone()));
+        remaining = &remaining[commands.len()..];
 
         let call = client.forward(pb::Forwarded { commands });
         let result = tokio::time::timeout(ATTEMPT_TIMEOUT, call).await;
@@ -540,7 +541,7 @@ mod tests {
         let check = |count: usize, bytes: usize, expect: usize| {
             let mut waiting = std::iter::repeat_n(bytes::Bytes::from(vec![0; bytes]), count);
             assert_eq!(
-                (batch(&mut waiting).len(), waiting.len()),
+                (take_batch(&mut waiting).len(), waiting.len()),
                 (expect, count - expect),
                 "{count} of {bytes} bytes"
             );

@@ -38,12 +38,12 @@ pub enum ApplyTask {
 
 pub struct Applier {
     shared: Arc<Shared>,
-    later: Sender<ApplyTask>,
+    queue: Sender<ApplyTask>,
     busy: Arc<AtomicUsize>,
     snapshotting: Arc<AtomicBool>,
     /// Time and reason of the last snapshot failure.
-    failed: Arc<Mutex<Option<(u64, String)>>>,
-    sweeping: bool,
+    last_failure: Arc<Mutex<Option<(u64, String)>>>,
+    is_sweep_queued: bool,
     entries_since: u64,
     bytes_since: usize,
 }
@@ -60,14 +60,14 @@ pub fn apply_thread(applier: &Mutex<Applier>, queue: &Receiver<ApplyTask>) -> Re
 }
 
 impl Applier {
-    pub fn new(shared: Arc<Shared>, later: Sender<ApplyTask>) -> Self {
+    pub fn new(shared: Arc<Shared>, queue: Sender<ApplyTask>) -> Self {
         Applier {
             shared,
-            later,
+            queue,
             busy: Arc::default(),
             snapshotting: Arc::default(),
-            failed: Arc::default(),
-            sweeping: false,
+            last_failure: Arc::default(),
+            is_sweep_queued: false,
             entries_since: 0,
             bytes_since: 0,
         }
@@ -83,7 +83,7 @@ impl Applier {
                 self.shared.input(Input::Applied(last));
             }
             ApplyTask::Sweep => {
-                self.sweeping = false;
+                self.is_sweep_queued = false;
                 self.sweep();
             }
             ApplyTask::Stop => return Ok(()),
@@ -105,7 +105,7 @@ impl Applier {
         super::applied::record_applied(&entries);
 
         let mut outcomes = Vec::new();
-        let (revision, size, unswept) = {
+        let (revision, size, needs_sweep) = {
             let mut machine = shared.machine.write();
             let mut events = Vec::new();
             for entry in entries {
@@ -137,13 +137,13 @@ impl Applier {
         shared.applied_index.store(last, Ordering::Release);
         shared.applied.send_replace((last, revision));
         shared.pending.lock().reply(outcomes.into_iter().filter(|outcome| outcome.origin == shared.origin));
-        if unswept {
+        if needs_sweep {
             self.sweep_later();
         }
 
         let is_due =
             self.entries_since >= shared.sizes.snapshot_entries || self.bytes_since >= SNAPSHOT_BYTES_MIN.max(size / 2);
-        if is_due || self.failed.lock().is_some() {
+        if is_due || self.last_failure.lock().is_some() {
             self.take_snapshot();
         }
         Ok(last)
@@ -164,10 +164,10 @@ impl Applier {
     }
 
     fn sweep_later(&mut self) {
-        if !self.sweeping {
-            self.sweeping = true;
+        if !self.is_sweep_queued {
+            self.is_sweep_queued = true;
             self.busy.fetch_add(1, Ordering::AcqRel);
-            let _ = self.later.send(ApplyTask::Sweep);
+            let _ = self.queue.send(ApplyTask::Sweep);
         }
     }
 
@@ -186,8 +186,12 @@ impl Applier {
 
     fn take_snapshot(&mut self) {
         let now = self.shared.clock.now_ms();
-        let failed_recently = self.failed.lock().as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
-        if failed_recently {
+        let has_failed_recently = self
+            .last_failure
+            .lock()
+            .as_ref()
+            .is_some_and(|(failed_ms, _)| now.abs_diff(*failed_ms) < SNAPSHOT_RETRY_MS);
+        if has_failed_recently {
             return;
         }
         let is_running = self.snapshotting.swap(true, Ordering::AcqRel);
@@ -200,17 +204,17 @@ impl Applier {
 
         let shared = self.shared.clone();
         let snapshotting = self.snapshotting.clone();
-        let later = self.later.clone();
+        let queue = self.queue.clone();
         let busy = self.busy.clone();
 
-        let failed = self.failed.clone();
+        let last_failure = self.last_failure.clone();
         let thread = background::run("store-snapshot", move || {
             let result = take_snapshot(&shared);
-            record_failure(&mut failed.lock(), result.err().map(|reason| (shared.clock.now_ms(), reason)));
+            record_failure(&mut last_failure.lock(), result.err().map(|reason| (shared.clock.now_ms(), reason)));
             snapshotting.store(false, Ordering::Release);
             // Sweeping was suspended during the snapshot.
             busy.fetch_add(1, Ordering::AcqRel);
-            let _ = later.send(ApplyTask::Sweep);
+            let _ = queue.send(ApplyTask::Sweep);
         });
 
         if let Err(error) = thread {
@@ -241,7 +245,7 @@ impl Applier {
 }
 
 /// Drops the records of members that have left the Raft configuration.
-fn forget_removed(machine: &mut Machine, now: &ConfState) {
+fn forget_removed(machine: &mut Machine, new_conf: &ConfState) {
     let member_ids = |conf_state: &ConfState| -> Vec<MemberId> {
         [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing, &conf_state.learners_next]
             .into_iter()
@@ -249,9 +253,9 @@ fn forget_removed(machine: &mut Machine, now: &ConfState) {
             .copied()
             .collect()
     };
-    let before = member_ids(&machine.conf_state);
-    let now = member_ids(now);
-    let is_leaving = |id: &MemberId| !now.contains(id) && before.contains(id);
+    let old_ids = member_ids(&machine.conf_state);
+    let new_ids = member_ids(new_conf);
+    let is_leaving = |id: &MemberId| !new_ids.contains(id) && old_ids.contains(id);
 
     let keys: Vec<_> = machine
         .members
@@ -261,7 +265,7 @@ fn forget_removed(machine: &mut Machine, now: &ConfState) {
         .collect();
     machine.members.retain(|id, _| !is_leaving(id));
     remember_removed(&mut machine.removed_keys, keys.into_iter());
-    machine.alarms.retain(|alarm| now.contains(&alarm.member));
+    machine.alarms.retain(|alarm| new_ids.contains(&alarm.member));
 }
 
 /// Removes older snapshots, and partial transfers of them, once one exists at `index`.
@@ -280,11 +284,11 @@ fn take_snapshot(shared: &Shared) -> Result<(), String> {
 
 /// Records the last snapshot's result, and logs a failure with a new reason. It is not fatal: the log continues to
 /// grow, and the next attempt may find space.
-fn record_failure(before: &mut Option<(u64, String)>, now: Option<(u64, String)>) {
-    if let Some((_, reason)) = &now
-        && before.as_ref().is_none_or(|(_, before)| before != reason)
+fn record_failure(last_failure: &mut Option<(u64, String)>, failure: Option<(u64, String)>) {
+    if let Some((_, reason)) = &failure
+        && last_failure.as_ref().is_none_or(|(_, last_reason)| last_reason != reason)
     {
         tracing::warn!("taking a snapshot of the store failed: {reason}; will retry");
     }
-    *before = now;
+    *last_failure = failure;
 }

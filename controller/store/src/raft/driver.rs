@@ -34,6 +34,8 @@ const YIELDS_MAX: usize = 16;
 /// How often a leader renews its read lease, and how long it lasts from the request. A follower that responds grants no
 /// vote for at least 18 ticks of 25 ms (20, less one that was nearly over and one that a late thread catches up).
 const LEASE_EVERY: Duration = Duration::from_millis(100);
+/// Maximum unacknowledged heartbeat rounds that a leader tracks.
+const LEASE_ROUNDS_MAX: usize = 16;
 /// The leader of a group of one has no heartbeat to send and no election to time.
 const WAIT_WITHOUT_PEERS: Duration = Duration::from_secs(1);
 pub const LEASE: Duration = Duration::from_millis(350);
@@ -46,11 +48,11 @@ pub fn start(
     inbox: Receiver<Wake>,
     outbox: Arc<dyn Outbox>,
     tick: Duration,
-    claim: Option<DirLock>,
+    dir_lock: Option<DirLock>,
 ) -> std::io::Result<()> {
     // The directory stays locked for as long as the log may be written.
-    let for_disk = Arc::new(claim);
-    let for_raft = for_disk.clone();
+    let disk_thread_lock = Arc::new(dir_lock);
+    let raft_thread_lock = disk_thread_lock.clone();
 
     let (raft, queues) = assemble(shared.clone(), replica, log, outbox);
     let spawn = |name: &str, shared: Arc<Shared>, body: Box<dyn FnOnce() -> Result<(), String> + Send>| {
@@ -67,7 +69,7 @@ pub fn start(
         "store-disk",
         shared.clone(),
         Box::new(move || {
-            let _claim = for_disk;
+            let _lock = disk_thread_lock;
             disk_thread(disk, &to_disk)
         }),
     )?;
@@ -76,7 +78,7 @@ pub fn start(
         "store-raft",
         shared,
         Box::new(move || {
-            let _claim = for_raft;
+            let _lock = raft_thread_lock;
             raft.run(&inbox, tick)
         }),
     )?;
@@ -114,7 +116,7 @@ pub fn assemble(shared: Arc<Shared>, replica: Replica, log: Log, outbox: Arc<dyn
         installing: Vec::new(),
         replaces_files: false,
         lease: LeaseRounds::default(),
-        high_load: false,
+        is_high_load: false,
     };
     (raft, Queues { disk, to_disk: disk_queue, applier, to_apply: apply_queue })
 }
@@ -136,7 +138,7 @@ pub struct RaftThread {
     replaces_files: bool,
     lease: LeaseRounds,
     /// The last round had many proposals.
-    high_load: bool,
+    is_high_load: bool,
 }
 
 impl Drop for RaftThread {
@@ -148,7 +150,7 @@ impl Drop for RaftThread {
 /// Counters for one iteration of the raft thread.
 #[derive(Default)]
 pub struct Round {
-    taken: usize,
+    inputs: usize,
     proposals: usize,
     yields: usize,
 }
@@ -157,9 +159,16 @@ pub struct Round {
 #[derive(Default)]
 struct LeaseRounds {
     number: u64,
-    /// (number, term, when it was sent).
-    in_flight: Vec<(u64, Term, u64)>,
+    in_flight: Vec<LeaseRound>,
     next: Option<Instant>,
+}
+
+/// A round of heartbeats that a majority has not acknowledged yet.
+#[derive(Clone, Copy)]
+struct LeaseRound {
+    number: u64,
+    term: Term,
+    sent_ns: u64,
 }
 
 impl RaftThread {
@@ -188,7 +197,7 @@ impl RaftThread {
                 if should_stop {
                     return Ok(());
                 }
-                if round.taken == INPUTS_PER_ROUND {
+                if round.inputs == INPUTS_PER_ROUND {
                     break;
                 }
                 wake = match inbox.try_recv() {
@@ -197,7 +206,7 @@ impl RaftThread {
                     Err(TryRecvError::Disconnected) => return Ok(()),
                 };
             }
-            self.high_load = round.proposals >= HIGH_LOAD_PROPOSALS;
+            self.is_high_load = round.proposals >= HIGH_LOAD_PROPOSALS;
 
             let now = Instant::now();
             if now >= next_tick {
@@ -223,13 +232,13 @@ impl RaftThread {
 
     /// Handles one wakeup. Returns true for `Wake::Stop`.
     pub fn handle_wake(&mut self, wake: Wake, round: &mut Round) -> bool {
-        round.taken += 1;
+        round.inputs += 1;
         match wake {
             Wake::Stop => {
                 self.shared.lease_until.store(0, Ordering::Release);
                 return true;
             }
-            Wake::Input(input) => self.take(input),
+            Wake::Input(input) => self.handle_input(input),
             Wake::Propose(proposal) => {
                 round.proposals += 1;
                 self.replica.propose_one(proposal);
@@ -244,7 +253,7 @@ impl RaftThread {
     /// Group commit: under high load, yields the CPU so that more proposals join this batch, since a sync costs the
     /// same for one write as for a hundred. Returns immediately if no other thread is runnable.
     fn yield_for_batch(&self, inbox: &Receiver<Wake>, round: &mut Round) -> Option<Wake> {
-        if !(self.high_load || round.proposals >= HIGH_LOAD_PROPOSALS) || round.yields == YIELDS_MAX {
+        if !(self.is_high_load || round.proposals >= HIGH_LOAD_PROPOSALS) || round.yields == YIELDS_MAX {
             return None;
         }
         round.yields += 1;
@@ -252,7 +261,7 @@ impl RaftThread {
         inbox.try_recv().ok()
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         if let Input::Message(message) = &input {
             self.shared.last_heard_ms.lock().insert(message.from, self.shared.clock.now_ms());
         }
@@ -266,8 +275,8 @@ impl RaftThread {
         }
 
         if let Input::Persisted(number) = &input {
-            let done: Vec<_> = self.installing.extract_if(.., |(write, _)| *write <= *number).collect();
-            for (_, file) in done {
+            let persisted: Vec<_> = self.installing.extract_if(.., |(write, _)| *write <= *number).collect();
+            for (_, file) in persisted {
                 self.apply_later(ApplyTask::Install(file));
             }
         }
@@ -278,9 +287,9 @@ impl RaftThread {
             self.apply_later(ApplyTask::TakeSnapshot);
         }
 
-        let taken = if let Input::SnapshotTaken(snapshot) = &input { Some(snapshot.index) } else { None };
+        let snapshot_index = if let Input::SnapshotTaken(snapshot) = &input { Some(snapshot.index) } else { None };
         self.replica.take(input);
-        if let Some(covered) = taken {
+        if let Some(covered) = snapshot_index {
             let replaces_files = std::mem::take(&mut self.replaces_files);
             let index = if replaces_files { covered } else { self.replica.base_index() };
             self.write_later(DiskTask::DropUntil(index));
@@ -308,8 +317,8 @@ impl RaftThread {
         self.lease.number += 1;
         let number = LEASE_READ | self.lease.number;
         // The time is taken before anything is sent: others count from when they receive it.
-        self.lease.in_flight.push((number, term, self.shared.clock.now_ns()));
-        if self.lease.in_flight.len() > 16 {
+        self.lease.in_flight.push(LeaseRound { number, term, sent_ns: self.shared.clock.now_ns() });
+        if self.lease.in_flight.len() > LEASE_ROUNDS_MAX {
             self.lease.in_flight.remove(0);
         }
         self.replica.take(Input::ReadIndex(number));
@@ -317,9 +326,9 @@ impl RaftThread {
 
     /// Extends the lease after a majority has acknowledged a round.
     fn on_lease_acknowledged(&mut self, number: u64) {
-        let Some(at) = self.lease.in_flight.iter().position(|(round, ..)| *round == number) else { return };
-        let (_, term, sent_ns) = self.lease.in_flight[at];
-        self.lease.in_flight.drain(..=at);
+        let Some(position) = self.lease.in_flight.iter().position(|round| round.number == number) else { return };
+        let LeaseRound { term, sent_ns, .. } = self.lease.in_flight[position];
+        self.lease.in_flight.drain(..=position);
         if self.replica.authority() == ReadAuthority::Quorum(term) {
             self.shared.lease_until.store(sent_ns + LEASE.as_nanos() as u64, Ordering::Release);
         }
@@ -361,8 +370,8 @@ impl RaftThread {
             return Err(reason);
         }
 
-        if let Some((term, leader, leads)) = output.leadership {
-            if leads {
+        if let Some((term, leader, is_leader)) = output.leadership {
+            if is_leader {
                 self.shared.counters.elections.fetch_add(1, Ordering::Relaxed);
             }
             let leader = (leader != 0).then_some(leader);
@@ -421,8 +430,8 @@ impl RaftThread {
 
             match written {
                 Ok(()) => {
-                    self.count(entries);
-                    self.take(Input::Persisted(persist.number));
+                    self.count_write(entries);
+                    self.handle_input(Input::Persisted(persist.number));
                     return Ok(());
                 }
                 // The disk thread retries once space is available.
@@ -435,12 +444,12 @@ impl RaftThread {
         let acknowledges_early = bug!("acknowledge_before_write") && persist.snapshot.is_none();
         self.write_later(DiskTask::Persist(Box::new(persist)));
         if acknowledges_early {
-            self.take(Input::Persisted(number));
+            self.handle_input(Input::Persisted(number));
         }
         Ok(())
     }
 
-    fn count(&self, entries: usize) {
+    fn count_write(&self, entries: usize) {
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);
         self.shared.counters.entries.fetch_add(entries as u64, Ordering::Relaxed);
     }

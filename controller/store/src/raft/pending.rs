@@ -21,7 +21,7 @@ struct PendingEntry {
     deadline_ms: u64,
     /// When it was last sent; `None` if it is due to be sent.
     sent_ms: Option<u64>,
-    ever_sent: bool,
+    was_sent: bool,
 }
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl PendingProposals {
             self.unsent.push(sequence);
         }
         let sent_ms = is_sent.then_some(now_ms);
-        self.waiting.insert(sequence, PendingEntry { proposal, reply, deadline_ms, sent_ms, ever_sent: is_sent });
+        self.waiting.insert(sequence, PendingEntry { proposal, reply, deadline_ms, sent_ms, was_sent: is_sent });
     }
 
     /// Sets the runtime that delivers large batches of outcomes.
@@ -54,27 +54,27 @@ impl PendingProposals {
 
     /// Delivers outcomes to their waiters.
     pub fn reply(&mut self, outcomes: impl Iterator<Item = Outcome>) {
-        let found = outcomes
-            .filter_map(|outcome| self.waiting.remove(&outcome.sequence).map(|waiting| (waiting, outcome.result)));
-        let found: Vec<_> = found.collect();
+        let completed =
+            outcomes.filter_map(|outcome| self.waiting.remove(&outcome.sequence).map(|entry| (entry, outcome.result)));
+        let completed: Vec<_> = completed.collect();
 
-        let deliver = |found: Vec<(PendingEntry, _)>| {
-            for (waiting, result) in found {
-                let _ = waiting.reply.send(result);
+        let deliver = |completed: Vec<(PendingEntry, _)>| {
+            for (entry, result) in completed {
+                let _ = entry.reply.send(result);
             }
         };
         match &self.runtime {
-            Some(runtime) if found.len() >= BATCH_DELIVERY_MIN => {
-                runtime.spawn(async move { deliver(found) });
+            Some(runtime) if completed.len() >= BATCH_DELIVERY_MIN => {
+                runtime.spawn(async move { deliver(completed) });
             }
-            _ => deliver(found),
+            _ => deliver(completed),
         }
     }
 
     /// Schedules a rejected or lost command for resending.
     pub fn send_again(&mut self, sequence: u64) {
-        if let Some(waiting) = self.waiting.get_mut(&sequence) {
-            waiting.sent_ms = None;
+        if let Some(entry) = self.waiting.get_mut(&sequence) {
+            entry.sent_ms = None;
             self.unsent.push(sequence);
         }
     }
@@ -82,8 +82,8 @@ impl PendingProposals {
     /// Schedules all commands for resending after a leader change.
     pub fn send_all_again(&mut self) {
         self.unsent = self.waiting.keys().copied().collect();
-        for waiting in self.waiting.values_mut() {
-            waiting.sent_ms = None;
+        for entry in self.waiting.values_mut() {
+            entry.sent_ms = None;
         }
     }
 
@@ -91,12 +91,12 @@ impl PendingProposals {
     pub fn check_timeouts(&mut self, now_ms: u64, attempt_ms: u64) {
         let waiting = std::mem::take(&mut self.waiting);
         for (sequence, mut entry) in waiting {
-            if entry.reply.is_closed() && !entry.ever_sent {
+            if entry.reply.is_closed() && !entry.was_sent {
                 continue;
             }
 
             if now_ms >= entry.deadline_ms {
-                let error = if entry.ever_sent { Error::Unknown("timed out".into()) } else { Error::NoLeader };
+                let error = if entry.was_sent { Error::Unknown("timed out".into()) } else { Error::NoLeader };
                 let _ = entry.reply.send(Err(error));
                 continue;
             }
@@ -117,31 +117,31 @@ impl PendingProposals {
 
         let mut proposals = Vec::with_capacity(sequences.len());
         for sequence in sequences {
-            let Some(waiting) = self.waiting.get_mut(&sequence) else { continue };
-            let fence = waiting.proposal.command.fence;
+            let Some(entry) = self.waiting.get_mut(&sequence) else { continue };
+            let fence = entry.proposal.command.fence;
             if fence != 0 && term > fence {
-                if let Some(waiting) = self.waiting.remove(&sequence) {
+                if let Some(entry) = self.waiting.remove(&sequence) {
                     // A command sent during its term may be in the log and still be applied.
-                    let error = if waiting.ever_sent && !bug!("sent_work_called_fenced") {
+                    let error = if entry.was_sent && !bug!("sent_work_called_fenced") {
                         Error::Unknown(format!("term {fence} ended while it was in flight"))
                     } else {
                         Error::Fenced { fence, term }
                     };
-                    let _ = waiting.reply.send(Err(error));
+                    let _ = entry.reply.send(Err(error));
                 }
                 continue;
             }
 
-            waiting.sent_ms = Some(now_ms);
-            waiting.ever_sent = true;
-            proposals.push(waiting.proposal.clone());
+            entry.sent_ms = Some(now_ms);
+            entry.was_sent = true;
+            proposals.push(entry.proposal.clone());
         }
         proposals
     }
 
     pub fn fail_all(&mut self, error: &Error) {
-        for (_, waiting) in self.waiting.drain() {
-            let _ = waiting.reply.send(Err(error.clone()));
+        for (_, entry) in self.waiting.drain() {
+            let _ = entry.reply.send(Err(error.clone()));
         }
         self.unsent.clear();
     }

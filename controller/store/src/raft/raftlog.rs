@@ -45,12 +45,12 @@ impl RaftLog {
         RaftLog { hard_state, snapshot, base, entries, bytes, snapshot_wanted: Cell::new(false) }
     }
 
-    pub fn append(&mut self, new: &[Entry]) {
-        let Some(first) = new.first() else { return };
+    pub fn append(&mut self, entries: &[Entry]) {
+        let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|last| last.index >= first.index) {
             self.bytes -= self.entries.pop_back().as_ref().map_or(0, size);
         }
-        for entry in new.iter().filter(|entry| entry.index > self.base.0) {
+        for entry in entries.iter().filter(|entry| entry.index > self.base.0) {
             self.bytes += size(entry);
             self.entries.push_back(entry.clone());
         }
@@ -95,9 +95,9 @@ impl RaftLog {
             return;
         }
         while self.entries.front().is_some_and(|entry| entry.index <= keep_from.min(snapshot.index)) {
-            if let Some(gone) = self.entries.pop_front() {
-                self.bytes -= size(&gone);
-                self.base = (gone.index, gone.term);
+            if let Some(dropped) = self.entries.pop_front() {
+                self.bytes -= size(&dropped);
+                self.base = (dropped.index, dropped.term);
             }
         }
         self.snapshot = snapshot;
@@ -107,9 +107,9 @@ impl RaftLog {
     /// them, and a member that needs them gets that snapshot.
     pub fn trim(&mut self, applied: u64, bytes_max: usize) {
         while self.bytes > bytes_max && self.entries.front().is_some_and(|entry| entry.index < applied) {
-            if let Some(gone) = self.entries.pop_front() {
-                self.bytes -= size(&gone);
-                self.base = (gone.index, gone.term);
+            if let Some(dropped) = self.entries.pop_front() {
+                self.bytes -= size(&dropped);
+                self.base = (dropped.index, dropped.term);
             }
         }
     }
@@ -172,19 +172,19 @@ impl Storage for RaftLog {
 
         let first = (low - self.base.0 - 1) as usize;
         let count = (high - low) as usize;
-        let mut left = max_size.into().unwrap_or(u64::MAX);
-        let mut found = Vec::new();
+        let mut remaining_bytes = max_size.into().unwrap_or(u64::MAX);
+        let mut entries = Vec::new();
 
         for entry in self.entries.iter().skip(first).take(count) {
             let size = size(entry) as u64;
             // Return at least one entry, so that an entry over the limit is still sent.
-            if !found.is_empty() && size > left {
+            if !entries.is_empty() && size > remaining_bytes {
                 break;
             }
-            left = left.saturating_sub(size);
-            found.push(entry.clone());
+            remaining_bytes = remaining_bytes.saturating_sub(size);
+            entries.push(entry.clone());
         }
-        Ok(found)
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> Result<u64> {
@@ -218,9 +218,9 @@ impl Storage for RaftLog {
         let lists_recipient =
             |conf_state: &ConfState| conf_state.voters.contains(&to) || conf_state.learners.contains(&to);
         // A snapshot that ends before the retained entries would leave a gap.
-        let joins = self.snapshot.index >= request_index.max(self.base.0);
-        let fits = joins && self.snapshot.conf_state.as_ref().is_some_and(lists_recipient);
-        if !fits {
+        let is_contiguous = self.snapshot.index >= request_index.max(self.base.0);
+        let is_usable = is_contiguous && self.snapshot.conf_state.as_ref().is_some_and(lists_recipient);
+        if !is_usable {
             self.snapshot_wanted.set(true);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }

@@ -110,8 +110,8 @@ pub struct Progress {
 }
 
 /// The matching member with the longest log, which can become leader soonest.
-pub fn most_up_to_date(group: &[Progress], fits: impl Fn(&Progress) -> bool) -> Option<MemberId> {
-    group.iter().filter(|member| fits(member)).max_by_key(|member| member.matched).map(|member| member.id)
+pub fn most_up_to_date(group: &[Progress], is_eligible: impl Fn(&Progress) -> bool) -> Option<MemberId> {
+    group.iter().filter(|member| is_eligible(member)).max_by_key(|member| member.matched).map(|member| member.id)
 }
 
 /// The basis on which this member may serve linearizable reads locally.
@@ -146,7 +146,7 @@ pub struct Output {
 pub struct Replica {
     node: RawNode<RaftLog>,
     /// Messages withheld until a batch is on disk.
-    waiting: VecDeque<(u64, Vec<Message>)>,
+    withheld: VecDeque<(u64, Vec<Message>)>,
     rejected: Vec<Arc<Proposal>>,
     queued: Vec<Arc<Proposal>>,
     /// This member's uncommitted proposals: (index, term, commands).
@@ -160,7 +160,7 @@ pub struct Replica {
     /// The newest term and vote, and the batch that persists them.
     term_and_vote: (Term, MemberId),
     term_and_vote_batch: u64,
-    last_seen: (Term, MemberId, bool),
+    last_leadership: (Term, MemberId, bool),
     /// The election timeout that was last set, in ticks.
     election_timeout_ticks: usize,
     pace: ElectionPace,
@@ -202,7 +202,7 @@ impl Replica {
 
         let mut replica = Replica {
             node,
-            waiting: VecDeque::new(),
+            withheld: VecDeque::new(),
             rejected: Vec::new(),
             queued: Vec::new(),
             proposed: VecDeque::new(),
@@ -211,7 +211,7 @@ impl Replica {
             persisted_next: 0,
             term_and_vote,
             term_and_vote_batch: 0,
-            last_seen: (0, 0, false),
+            last_leadership: (0, 0, false),
             election_timeout_ticks: 0,
             pace: ElectionPace::default(),
             disk_busy_ticks: 0,
@@ -269,8 +269,8 @@ impl Replica {
     /// Each member as the leader sees it.
     pub fn progress(&self) -> Vec<Progress> {
         let voters = self.voters();
-        let seen = |id: &MemberId, matched| Progress { id: *id, matched, votes: voters.contains(id) };
-        self.node.raft.prs().iter().map(|(id, progress)| seen(id, progress.matched)).collect()
+        let to_progress = |id: &MemberId, matched| Progress { id: *id, matched, votes: voters.contains(id) };
+        self.node.raft.prs().iter().map(|(id, progress)| to_progress(id, progress.matched)).collect()
     }
 
     /// The in-memory Raft log (see [`RaftLog::terms`]).
@@ -291,7 +291,7 @@ impl Replica {
 
     /// Handles one input. Call [`Replica::drain`] after a batch of them.
     pub fn take(&mut self, input: Input) {
-        self.take_one(input);
+        self.handle_input(input);
         self.set_election_timeout();
 
         if self.node.raft.leader_id != raft::INVALID_ID {
@@ -315,7 +315,10 @@ impl Replica {
 
     /// Whether this member leads a group of one, and none of its timers is running.
     pub fn leads_without_peers(&self) -> bool {
-        self.is_leader() && self.node.raft.prs().iter().len() == 1 && self.no_vote_ticks == 0 && self.waiting.is_empty()
+        self.is_leader()
+            && self.node.raft.prs().iter().len() == 1
+            && self.no_vote_ticks == 0
+            && self.withheld.is_empty()
     }
 
     fn tick(&mut self) {
@@ -328,7 +331,7 @@ impl Replica {
             self.node.tick();
         }
 
-        if !self.waiting.is_empty() {
+        if !self.withheld.is_empty() {
             self.disk_busy_ticks += 1;
             if self.is_leader() && self.disk_busy_ticks.is_multiple_of(DISK_HUNG_TICKS) {
                 self.transfer_to_working_disk();
@@ -361,7 +364,7 @@ impl Replica {
         }
     }
 
-    fn take_one(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
             Input::Message(message) => self.message(*message),
@@ -379,9 +382,9 @@ impl Replica {
             Input::Applied(index) if index <= self.node.raft.raft_log.applied => {}
             Input::Applied(index) => {
                 self.node.advance_apply_to(index);
-                let others = self.node.raft.prs().iter().len() > 1;
-                let kept_bytes = if others { self.sizes.log_bytes } else { self.sizes.log_bytes_alone };
-                self.node.mut_store().trim(index, kept_bytes);
+                let has_peers = self.node.raft.prs().iter().len() > 1;
+                let retained_bytes = if has_peers { self.sizes.log_bytes } else { self.sizes.log_bytes_alone };
+                self.node.mut_store().trim(index, retained_bytes);
             }
             Input::Unreachable(id) => self.node.report_unreachable(id),
             Input::Closed(id) => {
@@ -508,8 +511,8 @@ impl Replica {
         self.set_election_timeout();
 
         let mut output = Output { rejected: std::mem::take(&mut self.rejected), ..Default::default() };
-        while self.waiting.front().is_some_and(|(number, _)| *number < self.persisted_next) {
-            if let Some((_, messages)) = self.waiting.pop_front() {
+        while self.withheld.front().is_some_and(|(number, _)| *number < self.persisted_next) {
+            if let Some((_, messages)) = self.withheld.pop_front() {
                 output.send.extend(messages);
             }
         }
@@ -520,8 +523,8 @@ impl Replica {
 
         output.snapshot_wanted = self.node.store().take_snapshot_wanted();
         let leadership = (self.node.raft.term, self.node.raft.leader_id, self.is_leader());
-        if leadership != self.last_seen {
-            self.last_seen = leadership;
+        if leadership != self.last_leadership {
+            self.last_leadership = leadership;
             output.leadership = Some(leadership);
         }
         output
@@ -529,7 +532,7 @@ impl Replica {
 
     /// Whether [`Replica::drain`] has more output.
     pub fn has_output(&self) -> bool {
-        self.node.has_ready() || self.waiting.front().is_some_and(|(number, _)| *number < self.persisted_next)
+        self.node.has_ready() || self.withheld.front().is_some_and(|(number, _)| *number < self.persisted_next)
     }
 
     fn ready(&mut self, output: &mut Output) {
@@ -550,8 +553,8 @@ impl Replica {
         }));
 
         let committed = ready.take_committed_entries();
-        let members_change = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
-        let persist = self.stage_for_disk(&mut ready, members_change);
+        let has_membership_change = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+        let persist = self.stage_for_disk(&mut ready, has_membership_change);
 
         let mut send_after_write = ready.take_persisted_messages();
         if !self.is_vote_durable() && !bug!("speaks_before_its_term_is_written") {
@@ -565,19 +568,19 @@ impl Replica {
         output.send.append(&mut send_now);
 
         let is_commit_only = persist.entries.is_empty() && persist.snapshot.is_none() && !ready.must_sync();
-        let nothing_to_write = is_commit_only && !members_change;
+        let nothing_to_write = is_commit_only && !has_membership_change;
         self.node.advance_append_async(ready);
         if let Some(snapshot) = &persist.snapshot {
             self.skip_to(snapshot);
         }
 
-        if nothing_to_write && self.waiting.is_empty() && number == self.persisted_next.max(1) {
+        if nothing_to_write && self.withheld.is_empty() && number == self.persisted_next.max(1) {
             // At most the commit index changed, which need not be on disk before messages are sent.
             self.node.on_persist_ready(number);
             self.persisted_next = number + 1;
             output.send.extend(send_after_write);
         } else {
-            self.waiting.push_back((number, send_after_write));
+            self.withheld.push_back((number, send_after_write));
             output.persist = Some(persist);
         }
 
@@ -590,7 +593,7 @@ impl Replica {
     }
 
     /// Adds what Raft wants persisted to the in-memory log, and returns it as a batch.
-    fn stage_for_disk(&mut self, ready: &mut Ready, members_change: bool) -> Persist {
+    fn stage_for_disk(&mut self, ready: &mut Ready, has_membership_change: bool) -> Persist {
         let mut persist = Persist { number: ready.number(), ..Default::default() };
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
@@ -606,7 +609,7 @@ impl Replica {
             persist.hard_state = Some(hard_state.clone());
         }
 
-        if members_change && !bug!("restart_forgets_agreed_changes") {
+        if has_membership_change && !bug!("restart_forgets_agreed_changes") {
             // A restarted member uses the configuration that it knows to be committed. If one of two members was
             // removed, the other must not wait for its vote.
             persist.hard_state = Some(self.node.raft.hard_state());

@@ -97,7 +97,7 @@ impl DiskWriter {
                 DiskTask::DropUntil(index) => log.drop_until(index).map_err(write_failed)?,
                 DiskTask::CloseSegment => self.remaining.push_back(Step::CloseSegment),
                 DiskTask::PollForSpace => {}
-                DiskTask::Persist(persist) => self.plan(*persist),
+                DiskTask::Persist(persist) => self.enqueue(*persist),
             }
             next = queue.try_recv().ok();
         }
@@ -131,7 +131,7 @@ impl DiskWriter {
     }
 
     /// Queues a batch, merging consecutive appends.
-    fn plan(&mut self, persist: Persist) {
+    fn enqueue(&mut self, persist: Persist) {
         self.number = persist.number;
         if let Some(snapshot) = persist.snapshot {
             let metadata = snapshot.get_metadata();

@@ -17,8 +17,8 @@ impl Store {
     /// Grants a lease of `ttl_s` seconds. An id of 0 lets the store choose one.
     pub async fn grant_lease(&self, id: LeaseId, ttl_s: i64) -> Result<Lease, Error> {
         loop {
-            let chosen = if id != 0 { id } else { rand::rng().random_range(1..LeaseId::MAX) };
-            let lease = Lease { id: chosen, ttl_s };
+            let lease_id = if id != 0 { id } else { rand::rng().random_range(1..LeaseId::MAX) };
+            let lease = Lease { id: lease_id, ttl_s };
             match self.submit(0, CommandKind::LeaseGrant(lease)).await {
                 Err(Error::LeaseExists(_)) if id == 0 => {}
                 result => return result.map(|_| lease),
@@ -115,7 +115,11 @@ impl Shared {
             return None;
         }
         let now = self.clock.now_ms();
-        Some(ids.iter().map(|id| if should_renew { lessor.renew(*id, now) } else { lessor.left(*id, now) }).collect())
+        Some(
+            ids.iter()
+                .map(|id| if should_renew { lessor.renew(*id, now) } else { lessor.time_to_live(*id, now) })
+                .collect(),
+        )
     }
 
     /// Whether this member leads and tracks leases in that term.

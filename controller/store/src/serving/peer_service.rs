@@ -63,12 +63,12 @@ impl PeerService {
     fn check(
         &self,
         key: Option<&PeerKey>,
-        decide: impl Fn(&KeyBindings<'_>, &str) -> Result<(), String>,
+        authorize: impl Fn(&KeyBindings<'_>, &str) -> Result<(), String>,
     ) -> Result<(), Status> {
         let Some(PeerKey(key)) = key else { return Ok(()) };
         let machine = self.shared().read_machine();
         let keys = KeyBindings { members: &machine.members, removed: &machine.removed_keys };
-        decide(&keys, key).map_err(Status::permission_denied)
+        authorize(&keys, key).map_err(Status::permission_denied)
     }
 }
 
@@ -84,21 +84,26 @@ fn decode(bytes: &[u8]) -> Result<Box<Message>, Status> {
 
 type ReplySender = mpsc::Sender<Result<pb::SnapshotAnswer, Status>>;
 
-async fn reply(replies: &ReplySender, have: u64, is_done: bool) -> Result<(), Status> {
-    match tokio::time::timeout(IDLE_TIMEOUT, replies.send(Ok(pb::SnapshotAnswer { have, done: is_done }))).await {
+async fn reply(replies: &ReplySender, received_bytes: u64, is_done: bool) -> Result<(), Status> {
+    match tokio::time::timeout(
+        IDLE_TIMEOUT,
+        replies.send(Ok(pb::SnapshotAnswer { have: received_bytes, done: is_done })),
+    )
+    .await
+    {
         Ok(Ok(())) => Ok(()),
         _ => Err(Status::cancelled("the sender has disconnected")),
     }
 }
 
-async fn next(stream: &mut Streaming<pb::SnapshotChunk>) -> Result<pb::SnapshotChunk, Status> {
+async fn next_chunk(stream: &mut Streaming<pb::SnapshotChunk>) -> Result<pb::SnapshotChunk, Status> {
     let timed_out = |_| Status::deadline_exceeded(format!("no data received for {} s", IDLE_TIMEOUT.as_secs()));
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)??;
     chunk.ok_or_else(|| Status::aborted("the snapshot stream ended early"))
 }
 
 /// Runs disk work on a blocking thread, and maps its error to a status.
-async fn decide<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     shared: &Arc<Shared>,
     work: impl FnOnce(&Shared) -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, Status> {
@@ -121,7 +126,7 @@ impl PeerService {
         mut stream: Streaming<pb::SnapshotChunk>,
         replies: &ReplySender,
     ) -> Result<(), Status> {
-        let first_chunk = next(&mut stream).await?;
+        let first_chunk = next_chunk(&mut stream).await?;
         let offer = first_chunk.offer.ok_or_else(|| Status::invalid_argument("a snapshot without an offer"))?;
         let offer = SnapshotOffer::from_pb(&offer)
             .map_err(|error| Status::invalid_argument(format!("not an offer of a snapshot: {error}")))?;
@@ -156,8 +161,8 @@ async fn receive(
         shared.incoming.lock().begin(&*shared.disk, &offer, shared.cluster_id, applied)
     };
 
-    if let TransferStart::Resume { ticket, have } = decide(shared, begin).await? {
-        let received = receive_chunks(shared, &mut stream, replies, &identity, (ticket, have)).await;
+    if let TransferStart::Resume { ticket, have: received_bytes } = run_blocking(shared, begin).await? {
+        let received = receive_chunks(shared, &mut stream, replies, &identity, (ticket, received_bytes)).await;
         shared.incoming.lock().leave(ticket);
         received?;
     }
@@ -171,18 +176,19 @@ async fn receive_chunks(
     stream: &mut Streaming<pb::SnapshotChunk>,
     replies: &ReplySender,
     identity: &SnapshotId,
-    (ticket, mut have): (u64, u64),
+    (ticket, mut received_bytes): (u64, u64),
 ) -> Result<(), Status> {
-    reply(replies, have, false).await?;
-    while have < identity.size {
-        let data = next(stream).await?.data;
+    reply(replies, received_bytes, false).await?;
+    while received_bytes < identity.size {
+        let data = next_chunk(stream).await?.data;
         shared.counters.snapshot_received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        have = decide(shared, move |shared| shared.incoming.lock().take(&*shared.disk, ticket, &data)).await?;
-        reply(replies, have, false).await?;
+        received_bytes =
+            run_blocking(shared, move |shared| shared.incoming.lock().take(&*shared.disk, ticket, &data)).await?;
+        reply(replies, received_bytes, false).await?;
     }
     let identity = *identity;
 
-    let mut finish = std::pin::pin!(decide(shared, move |shared| {
+    let mut finish = std::pin::pin!(run_blocking(shared, move |shared| {
         // Not under the lock: this may take seconds.
         let checked = check_part(&*shared.disk, &identity, shared.cluster_id);
         shared.incoming.lock().finish(&*shared.disk, ticket, checked)
@@ -190,7 +196,7 @@ async fn receive_chunks(
     loop {
         match tokio::time::timeout(VERIFY_KEEPALIVE_INTERVAL, &mut finish).await {
             Ok(finished) => return finished,
-            Err(_) => reply(replies, have, false).await?,
+            Err(_) => reply(replies, received_bytes, false).await?,
         }
     }
 }
@@ -210,7 +216,9 @@ impl Peer for PeerService {
                         return Err(Status::failed_precondition("these messages belong to another cluster"));
                     }
 
-                    if item.from != from || last_checked.is_none_or(|at| at.elapsed() > RECHECK_INTERVAL) {
+                    if item.from != from
+                        || last_checked.is_none_or(|checked_at| checked_at.elapsed() > RECHECK_INTERVAL)
+                    {
                         last_checked = Some(Instant::now());
                         if self.store.was_removed(item.from) {
                             return Err(Status::permission_denied(REMOVED));
@@ -291,8 +299,8 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let reply = match self.store.lead_leases(&request.ids, request.renew).await {
             Ok(times) => {
-                let gone = LeaseTime { left_ms: -1, granted_s: 0 };
-                let times = times.into_iter().map(|time| time.unwrap_or(gone));
+                let not_found = LeaseTime { left_ms: -1, granted_s: 0 };
+                let times = times.into_iter().map(|time| time.unwrap_or(not_found));
                 let times =
                     times.map(|time| pb::LeaseTime { left_ms: time.left_ms, granted_s: time.granted_s }).collect();
                 pb::LeasesAnswer { refused: false, times }

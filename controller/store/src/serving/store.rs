@@ -87,7 +87,7 @@ impl Store {
         let is_leader = self.leadership().borrow().is_leader();
         let transferee = most_up_to_date(&progress, |member| member.votes && member.id != self.id());
 
-        if let (true, Some(transferee)) = (is_leader, transferee) {
+        if is_leader && let Some(transferee) = transferee {
             self.shared().input(Input::TransferTo(transferee));
             let mut leadership = self.leadership();
             let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|state| !state.is_leader())).await;
@@ -207,10 +207,10 @@ impl Store {
         if shared.has_lease() {
             let committed = shared.committed_index.load(Ordering::Acquire);
             self.wait_index(committed).await?;
-            let seen = read(&shared.read_machine());
+            let result = read(&shared.read_machine());
             // The lease may have expired during the read.
             if shared.has_lease() {
-                return Ok(seen);
+                return Ok(result);
             }
         }
 
@@ -273,7 +273,8 @@ impl Store {
         self.submit(0, CommandKind::Compact(revision)).await?;
         if is_physical {
             let mut swept = self.shared().swept.subscribe();
-            let _ = tokio::time::timeout(REQUEST_TIMEOUT, swept.wait_for(|at| *at >= revision)).await;
+            let _ = tokio::time::timeout(REQUEST_TIMEOUT, swept.wait_for(|swept_revision| *swept_revision >= revision))
+                .await;
         }
         Ok(())
     }
@@ -290,7 +291,7 @@ impl Store {
     /// Hashes the data readable at `revision` (0 = the latest): (hash, compacted revision, revision). Members with the
     /// same two revisions have the same hash.
     pub async fn hash_kv(&self, revision: Revision) -> Result<(u32, Revision, Revision), Error> {
-        let (compacted, at) = {
+        let (compacted, hash_revision) = {
             let mut machine = self.shared().machine.write();
             let current = machine.kv.revision();
             if revision > current {
@@ -298,21 +299,21 @@ impl Store {
             }
 
             let compacted = machine.kv.compacted();
-            let at = if revision == 0 { current } else { revision };
-            if at < compacted {
-                return Err(Error::Compacted { requested: at, oldest: compacted });
+            let hash_revision = if revision == 0 { current } else { revision };
+            if hash_revision < compacted {
+                return Err(Error::Compacted { requested: hash_revision, oldest: compacted });
             }
 
             machine.kv.pin();
-            (compacted, at)
+            (compacted, hash_revision)
         };
 
         let shared = self.shared().clone();
         let digest = tokio::task::spawn_blocking(move || {
-            let mut hasher = Hasher::new(compacted, at);
+            let mut hasher = Hasher::new(compacted, hash_revision);
             let mut after: Option<Bytes> = None;
             loop {
-                let (pairs, last) = shared.read_machine().kv.chunk_after(after.as_ref(), KEYS_PER_SCAN, at);
+                let (pairs, last) = shared.read_machine().kv.chunk_after(after.as_ref(), KEYS_PER_SCAN, hash_revision);
                 for pair in pairs.iter() {
                     hasher.feed(pair);
                 }
@@ -325,7 +326,7 @@ impl Store {
         let digest = digest.await;
 
         self.shared().machine.write().kv.unpin();
-        digest.map(|digest| (digest, compacted, at)).map_err(|error| Error::Failed(error.to_string()))
+        digest.map(|digest| (digest, compacted, hash_revision)).map_err(|error| Error::Failed(error.to_string()))
     }
 
     /// Returns a snapshot of the current state as `(remaining bytes, chunk)`. It needs no disk space, and is encoded on
@@ -351,9 +352,9 @@ impl Store {
         self.wait_applied(|(applied, _)| *applied >= index).await
     }
 
-    async fn wait_applied(&self, reached: impl FnMut(&(u64, Revision)) -> bool) -> Result<(), Error> {
+    async fn wait_applied(&self, is_reached: impl FnMut(&(u64, Revision)) -> bool) -> Result<(), Error> {
         let mut applied = self.shared().applied.subscribe();
-        match tokio::time::timeout(REQUEST_TIMEOUT, applied.wait_for(reached)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, applied.wait_for(is_reached)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Stopped),
             Err(_) => Err(Error::NoLeader),
@@ -374,7 +375,7 @@ impl Store {
             return Err(shared.failure_error());
         }
 
-        let _slot = self.inner.writes.acquire().await.map_err(|_| Error::Stopped)?;
+        let _permit = self.inner.writes.acquire().await.map_err(|_| Error::Stopped)?;
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         let proposal = Arc::new(Proposal::new(Command { origin: shared.origin, sequence, fence, kind }));
         let size = proposal.encoded.len();
@@ -386,7 +387,7 @@ impl Store {
         let (reply, outcome) = oneshot::channel();
         let now = shared.clock.now_ms();
         let deadline = now + REQUEST_TIMEOUT.as_millis() as u64;
-        let leads = {
+        let is_leader = {
             let leadership = shared.leadership.borrow();
             if fence != 0 && leadership.term > fence {
                 return Err(Error::Fenced { fence, term: leadership.term });
@@ -394,8 +395,8 @@ impl Store {
             leadership.is_leader()
         };
 
-        shared.pending.lock().add(proposal.clone(), reply, now, deadline, leads);
-        if leads {
+        shared.pending.lock().add(proposal.clone(), reply, now, deadline, is_leader);
+        if is_leader {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         } else {
             shared.pending_changed.notify_one();

@@ -145,13 +145,13 @@ fn records(machine: &RwLock<Machine>, revision: Revision, keys: usize) -> impl I
 /// time.
 fn fits_in_record() -> impl FnMut(&Arc<KeyValue>, &Arc<KeyValue>) -> bool {
     let mut bytes = 0;
-    move |before, _| {
-        bytes += before.key.len() + before.value.len();
-        let is_small = bytes < RECORD_BYTES;
-        if !is_small {
+    move |previous, _| {
+        bytes += previous.key.len() + previous.value.len();
+        let has_space = bytes < RECORD_BYTES;
+        if !has_space {
             bytes = 0;
         }
-        is_small
+        has_space
     }
 }
 
@@ -174,7 +174,9 @@ pub fn read(disk: &dyn Disk, file: &str) -> Result<(pb::SnapshotHeader, Vec<KeyV
 
 /// Parses a snapshot's header and pairs, which share `data`. Bytes after the last record are ignored.
 pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String> {
-    let ReadResult::Record(payload, mut at) = record::next(data, 0) else { return Err("no header at byte 0".into()) };
+    let ReadResult::Record(payload, mut offset) = record::next(data, 0) else {
+        return Err("no header at byte 0".into());
+    };
     let header = pb::SnapshotHeader::decode(payload).map_err(|error| error.to_string())?;
     if header.format > crate::command::COMMAND_FORMAT {
         return Err(format!("its format {} is newer than this version of Skiff", header.format));
@@ -182,10 +184,10 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
 
     let mut pairs = Vec::new();
     loop {
-        let ReadResult::Record(payload, after) = record::next(data, at) else {
-            return Err(format!("bad record at byte {at}"));
+        let ReadResult::Record(payload, next_offset) = record::next(data, offset) else {
+            return Err(format!("bad record at byte {offset}"));
         };
-        at = after;
+        offset = next_offset;
 
         let chunk = pb::SnapshotPairs::decode(data.slice_ref(payload)).map_err(|error| error.to_string())?;
         pairs.extend(chunk.pairs.into_iter().map(|pair| KeyValue {

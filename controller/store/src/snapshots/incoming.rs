@@ -182,19 +182,19 @@ impl SnapshotReceiver {
 
         let mut file = disk.open_read(&name)?;
         let mut record = Vec::new();
-        let mut complete = 0;
+        let mut valid_bytes = 0;
         while record::read_next(&mut *file, &mut record)? {
-            complete += record.len() as u64;
+            valid_bytes += record.len() as u64;
         }
 
-        if complete > offered_id.size {
+        if valid_bytes > offered_id.size {
             disk.remove(&name)?;
             return Ok(0);
         }
-        if complete < size {
-            disk.truncate(&name, complete)?;
+        if valid_bytes < size {
+            disk.truncate(&name, valid_bytes)?;
         }
-        Ok(complete)
+        Ok(valid_bytes)
     }
 
     fn transfer(&mut self, ticket: u64) -> Result<&mut Transfer, ReceiveError> {
@@ -281,12 +281,12 @@ pub fn sweep(disk: &dyn Disk, newest: Option<u64>) -> io::Result<()> {
     let mut snapshots: Vec<_> =
         disk.list()?.into_iter().filter_map(|name| Some((parse_received(&name)?, name))).collect();
     snapshots.sort();
-    let kept = snapshots.pop_if(|(last, _)| newest.is_none_or(|newest| last.index > newest));
+    let retained = snapshots.pop_if(|(last, _)| newest.is_none_or(|newest| last.index > newest));
 
     for (_, name) in snapshots {
         disk.remove(&name)?;
     }
-    match kept {
+    match retained {
         Some((identity, name)) if name != identity.part() => disk.rename(&name, &identity.part()),
         _ => Ok(()),
     }
@@ -304,14 +304,15 @@ pub fn sweep_unfinished(disk: &dyn Disk) -> io::Result<()> {
 
 /// Renames the received snapshot of this index and term to its final name.
 pub fn install_received(disk: &dyn Disk, index: u64, term: u64) -> io::Result<()> {
-    let fits = |name: &String| SnapshotId::parse(name, COMPLETE).is_some_and(|id| (id.index, id.term) == (index, term));
-    let found = disk.list()?.into_iter().find(fits);
+    let is_match =
+        |name: &String| SnapshotId::parse(name, COMPLETE).is_some_and(|id| (id.index, id.term) == (index, term));
+    let received = disk.list()?.into_iter().find(is_match);
     let missing = || {
         let text =
             format!("the snapshot at index {index} of term {term} that Raft has accepted is not in the data directory");
         io::Error::new(io::ErrorKind::NotFound, text)
     };
-    disk.rename(&found.ok_or_else(missing)?, &snapshot::file_name(index))
+    disk.rename(&received.ok_or_else(missing)?, &snapshot::file_name(index))
 }
 
 /// Syncs a fully received file and verifies it against the offer: valid records, a final record, cluster id, log
@@ -325,35 +326,37 @@ pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Re
     let mismatch = |problem: String| ReceiveError::Mismatch { index: identity.index, problem };
     let mut file = disk.open_read(&identity.part())?;
     let mut record = Vec::new();
-    let mut sum = crc32fast::Hasher::new();
-    let mut at = 0;
+    let mut checksum = crc32fast::Hasher::new();
+    let mut offset = 0;
     let mut header = None;
-    let mut last = Vec::new();
+    let mut last_record = Vec::new();
     while record::read_next(&mut *file, &mut record)? {
-        sum.update(&record);
-        at += record.len() as u64;
+        checksum.update(&record);
+        offset += record.len() as u64;
         if header.is_none() {
             let decoded = pb::SnapshotHeader::decode(record.get(record::HEADER..).unwrap_or_default());
             header = Some(decoded.map_err(|error| mismatch(error.to_string()))?);
         }
-        std::mem::swap(&mut last, &mut record);
+        std::mem::swap(&mut last_record, &mut record);
     }
 
     if !record.is_empty() {
-        return Err(mismatch(format!("bad record at byte {at}")));
+        return Err(mismatch(format!("bad record at byte {offset}")));
     }
     let header = header.ok_or_else(|| mismatch("it has no header".into()))?;
     if header.cluster_id != cluster_id {
         return Err(ReceiveError::Cluster);
     }
 
-    let is_end =
-        pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
-    let found = SnapshotId { index: header.index, term: header.term, size: at, sum: sum.finalize() };
-    if found == *identity && is_end {
+    let has_final_record =
+        pb::SnapshotPairs::decode(last_record.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
+    let actual = SnapshotId { index: header.index, term: header.term, size: offset, sum: checksum.finalize() };
+    if actual == *identity && has_final_record {
         Ok(())
     } else {
-        Err(mismatch(format!("found {found:?} (final record present: {is_end}), but {identity:?} was offered")))
+        Err(mismatch(format!(
+            "found {actual:?} (final record present: {has_final_record}), but {identity:?} was offered"
+        )))
     }
 }
 
