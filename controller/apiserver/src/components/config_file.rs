@@ -25,11 +25,13 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
     }
 
     let mut value = document.value;
-    let found = meta::kind(&value);
+    let actual_kind = meta::kind(&value);
     let version = meta::api_version(&value);
-    if found != kind || !versions.contains(&version) {
-        let wanted = versions.join(" or ");
-        return Err(format!("found kind {found:?} of {version:?}; expected kind {kind:?} of {wanted}"));
+    if actual_kind != kind || !versions.contains(&version) {
+        let expected_versions = versions.join(" or ");
+        return Err(format!(
+            "found kind {actual_kind:?} of {version:?}; expected kind {kind:?} of {expected_versions}"
+        ));
     }
 
     if let Some(fields) = value.as_object_mut() {
@@ -37,7 +39,7 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
             fields.shift_remove(field);
         }
     }
-    without_nulls(&mut value);
+    remove_nulls(&mut value);
     serde_path_to_error::deserialize(&value).map_err(|error| match error.path().to_string().as_str() {
         "." => error.inner().to_string(),
         field => format!("{field}: {}", error.inner()),
@@ -45,13 +47,13 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -> 
 }
 
 /// Treats null fields as absent, as upstream does.
-fn without_nulls(value: &mut Value) {
+fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(without_nulls);
+            fields.values_mut().for_each(remove_nulls);
         }
-        Value::Array(items) => items.iter_mut().for_each(without_nulls),
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
     }
 }
@@ -76,26 +78,26 @@ pub fn load<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> any
     read(&text).map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))
 }
 
-/// Calls `take` each time the file's content changes. Invalid content is logged once, and the previous configuration
+/// Calls `reload` each time the file's content changes. Invalid content is logged once, and the previous configuration
 /// stays in effect.
-pub async fn watch_file(path: PathBuf, mut take: impl FnMut(&str) -> Result<(), String>) -> TaskResult {
+pub async fn watch_file(path: PathBuf, mut reload: impl FnMut(&str) -> Result<(), String>) -> TaskResult {
     let file = path.display();
-    let mut known = tokio::fs::read_to_string(&path).await.ok();
+    let mut last_content = tokio::fs::read_to_string(&path).await.ok();
 
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let read = tokio::fs::read_to_string(&path).await;
-        if read.as_ref().ok() == known.as_ref() {
+        let content = tokio::fs::read_to_string(&path).await;
+        if content.as_ref().ok() == last_content.as_ref() {
             continue;
         }
 
-        let reloaded = match &read {
-            Ok(text) => take(text).map_err(|reason| format!("invalid configuration file {file}: {reason}")),
+        let reloaded = match &content {
+            Ok(text) => reload(text).map_err(|reason| format!("invalid configuration file {file}: {reason}")),
             Err(error) => Err(format!("failed to read configuration file {file}: {error}")),
         };
         if tasks::report(reloaded.map_err(|reason| format!("{reason}; keeping the previous configuration"))).is_some() {
             tracing::info!(%file, "reloaded configuration file");
         }
-        known = read.ok();
+        last_content = content.ok();
     }
 }

@@ -103,9 +103,9 @@ impl TokenSigner {
     pub fn sign(&self, claims: &Value) -> String {
         let keys = self.keys.load();
         let header = json!({"alg": "ES256", "kid": keys[0].id});
-        let text = format!("{}.{}", B64.encode(header.to_string()), B64.encode(claims.to_string()));
-        let signature: Signature = keys[0].private.sign(text.as_bytes());
-        format!("{text}.{}", B64.encode(signature.to_bytes()))
+        let signing_input = format!("{}.{}", B64.encode(header.to_string()), B64.encode(claims.to_string()));
+        let signature: Signature = keys[0].private.sign(signing_input.as_bytes());
+        format!("{signing_input}.{}", B64.encode(signature.to_bytes()))
     }
 
     /// Whether the token's unverified `iss` claim names this issuer. Other tokens belong to other authenticators.
@@ -117,8 +117,8 @@ impl TokenSigner {
 
     /// The claims of a valid token. `now` in seconds since 1970.
     pub fn verify(&self, token: &str, now: i64) -> Result<Value, TokenError> {
-        let (text, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
-        let (header, payload) = text.split_once('.').ok_or(TokenError::Malformed)?;
+        let (signing_input, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
+        let (header, payload) = signing_input.split_once('.').ok_or(TokenError::Malformed)?;
         let decode = |part: &str| {
             let bytes = B64.decode(part).map_err(|_| TokenError::Malformed)?;
             skiff_json::from_slice::<Value>(&bytes).map_err(|_| TokenError::Malformed)
@@ -133,17 +133,17 @@ impl TokenSigner {
         let signature = Signature::from_slice(&signature).map_err(|_| TokenError::Signature)?;
         let keys = self.keys.load();
         let key = keys.iter().find(|key| header["kid"] == key.id.as_str()).unwrap_or(&keys[0]);
-        key.private.verifying_key().verify(text.as_bytes(), &signature).map_err(|_| TokenError::Signature)?;
+        key.private.verifying_key().verify(signing_input.as_bytes(), &signature).map_err(|_| TokenError::Signature)?;
 
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err(TokenError::Claim("issuer"));
         }
-        let time = |key: &str| claims.get(key).and_then(Value::as_i64);
-        if time("exp").is_none_or(|exp| now >= exp) {
+        let timestamp_claim = |key: &str| claims.get(key).and_then(Value::as_i64);
+        if timestamp_claim("exp").is_none_or(|exp| now >= exp) {
             return Err(TokenError::Expired);
         }
         let is_malformed = claims.get("nbf").is_some_and(|nbf| nbf.as_i64().is_none());
-        if is_malformed || time("nbf").is_some_and(|nbf| now.saturating_add(10) < nbf) {
+        if is_malformed || timestamp_claim("nbf").is_some_and(|nbf| now.saturating_add(10) < nbf) {
             return Err(TokenError::Claim("time of first use"));
         }
 
@@ -152,11 +152,11 @@ impl TokenSigner {
 
     /// The public keys as a JSON Web Key Set.
     pub fn key_set(&self) -> Value {
-        let public = |key: &Key| {
+        let public_jwk = |key: &Key| {
             let (x, y) = coordinates(key.private.verifying_key());
             json!({"use": "sig", "kty": "EC", "kid": key.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y})
         };
-        json!({"keys": self.keys.load().iter().map(public).collect::<Vec<_>>()})
+        json!({"keys": self.keys.load().iter().map(public_jwk).collect::<Vec<_>>()})
     }
 }
 

@@ -60,8 +60,8 @@ impl ApiLimits {
     /// remain for clients with a certificate.
     #[must_use]
     pub fn with_descriptors(self, descriptors: u64) -> Self {
-        let half = usize::try_from(descriptors / 2).unwrap_or(usize::MAX);
-        let connections = self.connections.min(half);
+        let descriptor_budget = usize::try_from(descriptors / 2).unwrap_or(usize::MAX);
+        let connections = self.connections.min(descriptor_budget);
         let handshakes = self.handshakes.min(connections / 8);
         ApiLimits {
             connections,

@@ -112,9 +112,9 @@ impl std::fmt::Debug for UsageSource {
 
 /// Returns the time since a node's last heartbeat, if there was one.
 #[derive(Clone)]
-pub struct HeartbeatSource(pub Arc<Silence>);
+pub struct HeartbeatSource(pub Arc<HeartbeatAge>);
 
-type Silence = dyn Fn(&str) -> Option<std::time::Duration> + Send + Sync;
+type HeartbeatAge = dyn Fn(&str) -> Option<std::time::Duration> + Send + Sync;
 
 impl std::fmt::Debug for HeartbeatSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -31,8 +31,8 @@ impl Context {
     }
 
     /// The object at a key, if any.
-    pub async fn read_key(&self, key: &str, fresh: Consistency) -> Result<Option<Stored>, Status> {
-        self.store.read_key(key, fresh).await
+    pub async fn read_key(&self, key: &str, consistency: Consistency) -> Result<Option<Stored>, Status> {
+        self.store.read_key(key, consistency).await
     }
 
     pub async fn read(
@@ -40,9 +40,9 @@ impl Context {
         kind: &Kind,
         namespace: &str,
         name: &str,
-        fresh: Consistency,
+        consistency: Consistency,
     ) -> Result<Option<Stored>, Status> {
-        self.read_key(&keys::object(kind, namespace, name), fresh).await
+        self.read_key(&keys::object(kind, namespace, name), consistency).await
     }
 
     /// As [`Context::read`], where absence is an error.
@@ -51,10 +51,10 @@ impl Context {
         kind: &Kind,
         namespace: &str,
         name: &str,
-        fresh: Consistency,
+        consistency: Consistency,
     ) -> Result<Stored, Status> {
-        let found = self.read(kind, namespace, name, fresh).await?;
-        found.ok_or_else(|| Status::not_found(&kind.group, &kind.plural, name))
+        let stored = self.read(kind, namespace, name, consistency).await?;
+        stored.ok_or_else(|| Status::not_found(&kind.group, &kind.plural, name))
     }
 
     /// All keys under a prefix, at this member's latest revision.

@@ -19,16 +19,18 @@ pub fn applies(context: &Context, kind: &Kind, namespace: &str) -> bool {
         && context.config.heartbeats.is_some()
 }
 
-/// The Lease as of the last heartbeat. `None` if it is no node's Lease, or the heartbeat is older than `within`.
-pub fn renewed(context: &Context, lease: &Stored, within: Duration) -> Option<Stored> {
-    let HeartbeatSource(silence) = context.config.heartbeats.as_ref()?;
+/// The Lease as of the last heartbeat. `None` if it is no node's Lease, or the heartbeat is older than `max_age`.
+pub fn renewed(context: &Context, lease: &Stored, max_age: Duration) -> Option<Stored> {
+    let HeartbeatSource(heartbeat_age) = context.config.heartbeats.as_ref()?;
     let mut object = lease.decode();
     let name = meta::name(&object);
     if object["metadata"]["namespace"] != NAMESPACE || object["spec"]["holderIdentity"] != name {
         return None;
     }
-    let at = context.now().checked_sub(silence(name).filter(|silence| *silence <= within)?).ok()?;
-    object["spec"]["renewTime"] = format!("{at:.6}").into();
+
+    let age = heartbeat_age(name).filter(|age| *age <= max_age)?;
+    let renewed_at = context.now().checked_sub(age).ok()?;
+    object["spec"]["renewTime"] = format!("{renewed_at:.6}").into();
     Some(Stored { bytes: Stored::encode(&object, "Lease", "coordination.k8s.io/v1"), revision: lease.revision })
 }
 

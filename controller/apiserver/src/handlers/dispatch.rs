@@ -51,16 +51,19 @@ pub fn call(kinds: Arc<Registry>, parts: RequestParts) -> Result<Call, Status> {
     let verbs = match info.subresource.as_str() {
         "" => &kind.verbs,
         // The other subresources are only defined for built-in kinds.
-        sub if !kind.is_builtin() && (!matches!(sub, "status" | "scale") || kind.subresource(sub).is_none()) => {
+        subresource
+            if !kind.is_builtin()
+                && (!matches!(subresource, "status" | "scale") || kind.subresource(subresource).is_none()) =>
+        {
             return Err(Status::not_found(&kind.group, &kind.plural, info.path_name()));
         }
-        sub => &kind.subresource(sub).ok_or_else(Status::no_such_resource)?.verbs,
+        subresource => &kind.subresource(subresource).ok_or_else(Status::no_such_resource)?.verbs,
     };
 
     // All reads of a subresource use `get`. A proxy accepts any method.
     let is_served = verbs.contains(&info.verb) || info.subresource == "proxy";
-    let on_collection = matches!(info.verb.as_str(), "create" | "list" | "deletecollection");
-    let is_misplaced = info.subresource.is_empty() && info.verb != "watch" && has_name == on_collection;
+    let is_collection_verb = matches!(info.verb.as_str(), "create" | "list" | "deletecollection");
+    let is_misplaced = info.subresource.is_empty() && info.verb != "watch" && has_name == is_collection_verb;
     if !is_served || is_misplaced {
         return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
     }
@@ -113,8 +116,8 @@ async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status
     if node_leases::applies(state, &call.kind, &call.info.namespace) {
         reply = with_heartbeats(state, reply)?;
     }
-    if call.kind.group == "admissionregistration.k8s.io" && !matches!(call.info.verb.as_str(), "get" | "list" | "watch")
-    {
+    let is_read = matches!(call.info.verb.as_str(), "get" | "list" | "watch");
+    if call.kind.group == "admissionregistration.k8s.io" && !is_read {
         // Wait so that the webhook is active when the client gets the response. The write still succeeds if the wait
         // times out.
         let _ = state.admission.webhooks.reach_local(&state.store).await;

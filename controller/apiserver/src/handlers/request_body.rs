@@ -42,7 +42,7 @@ pub async fn body(body: Body, media: &str, user: &str, state: &State) -> Result<
     });
 
     match reading.await {
-        Ok(read) => read?,
+        Ok(result) => result?,
         Err(_) => return Err(Status::timeout("timed out reading the request body", 1)),
     }
 

@@ -37,25 +37,25 @@ pub struct RequestTrace {
     record: Option<AuditRecord>,
 }
 
-fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> &str {
+fn header_text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// The source IPs of a request, nearest last. All but the last come from client-supplied headers.
 fn sources(headers: &HeaderMap, peer: Option<&PeerSource>) -> Vec<String> {
-    let address = |text: &str| text.trim().parse::<std::net::IpAddr>().ok().map(|found| found.to_string());
-    let mut found: Vec<String> = text(headers, "x-forwarded-for").split(',').filter_map(address).collect();
-    let further = address(text(headers, "x-real-ip")).filter(|real| !found.contains(real));
-    found.extend(further);
+    let parse_ip = |text: &str| text.trim().parse::<std::net::IpAddr>().ok().map(|ip| ip.to_string());
+    let mut addresses: Vec<String> = header_text(headers, "x-forwarded-for").split(',').filter_map(parse_ip).collect();
+    let real_ip = parse_ip(header_text(headers, "x-real-ip")).filter(|ip| !addresses.contains(ip));
+    addresses.extend(real_ip);
     let peer = peer.map(|peer| peer.address.to_canonical().to_string());
-    found.extend(peer.filter(|peer| found.last() != Some(peer)));
-    found
+    addresses.extend(peer.filter(|peer| addresses.last() != Some(peer)));
+    addresses
 }
 
 fn agent(headers: &HeaderMap) -> String {
-    let agent = text(headers, USER_AGENT);
+    let agent = header_text(headers, USER_AGENT);
     match agent.get(..AGENT_BYTES_MAX) {
-        Some(first) if agent.len() > AGENT_BYTES_MAX => format!("{first}...TRUNCATED"),
+        Some(prefix) if agent.len() > AGENT_BYTES_MAX => format!("{prefix}...TRUNCATED"),
         _ => agent.to_owned(),
     }
 }
@@ -64,7 +64,7 @@ impl RequestTrace {
     /// Starts the trace of an HTTP request.
     pub fn of(state: &State, request: &Request<Body>, info: &RequestInfo) -> RequestTrace {
         let headers = request.headers();
-        let client_id = Some(text(headers, &AUDIT_ID)).filter(|id| !id.is_empty() && id.len() <= ID_BYTES_MAX);
+        let client_id = Some(header_text(headers, &AUDIT_ID)).filter(|id| !id.is_empty() && id.len() <= ID_BYTES_MAX);
         let id = client_id.map_or_else(|| new_uid(&state.config.outside), String::from);
         let record = state.audit.as_ref().map(|audit| {
             let uri = request.uri().path_and_query().map_or("/", |uri| uri.as_str()).to_owned();
@@ -97,9 +97,9 @@ impl RequestTrace {
         }
     }
 
-    pub fn set_impersonated(&mut self, other: &Impersonation) {
+    pub fn set_impersonated(&mut self, impersonation: &Impersonation) {
         if let Some(record) = &mut self.record {
-            record.set_impersonated(&other.user, other.constraint.as_deref());
+            record.set_impersonated(&impersonation.user, impersonation.constraint.as_deref());
         }
     }
 

@@ -103,8 +103,9 @@ impl Selection {
         };
         let mut attrs = event.memo.get_or_init(compute);
         // A kind that was replaced just now may have had other fields, and its watches have not ended yet.
-        if !Arc::ptr_eq(&attrs.kind, &self.kind) && attrs.kind.rules.stored_fields() != self.kind.rules.stored_fields()
-        {
+        let has_other_fields = !Arc::ptr_eq(&attrs.kind, &self.kind)
+            && attrs.kind.rules.stored_fields() != self.kind.rules.stored_fields();
+        if has_other_fields {
             attrs = Arc::new(compute());
         }
 
@@ -129,8 +130,8 @@ impl Selection {
     pub fn key_matches(&self, key: &[u8]) -> bool {
         self.fields.terms().iter().filter(|term| field_selector::is_in_key(&term.field)).all(|term| {
             let (namespace, name) = keys::split(&self.prefix, key).unwrap_or_default();
-            let found = if term.field == "metadata.name" { name } else { namespace };
-            (found == term.value) != term.negated
+            let actual = if term.field == "metadata.name" { name } else { namespace };
+            (actual == term.value) != term.negated
         })
     }
 

@@ -27,59 +27,60 @@ pub async fn wait_for_revision(state: &State, version: Revision) -> Result<(), S
     if state.store.revision() >= version {
         return Ok(());
     }
-    let waited = tokio::time::timeout(std::time::Duration::from_secs(3), state.store.store().wait_for(version)).await;
-    match waited {
-        Ok(done) => done.map_err(store_status),
+    let outcome = tokio::time::timeout(std::time::Duration::from_secs(3), state.store.store().wait_for(version)).await;
+    match outcome {
+        Ok(result) => result.map_err(store_status),
         Err(_) => Err(too_large_version(version, state.store.revision())),
     }
 }
 
 /// Validates list options, with upstream's messages.
-pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
+pub fn check_options(call: &Call, is_watch: bool) -> Result<(), Status> {
     let query = &call.query;
-    let matching = query.text("resourceVersionMatch");
+    let version_match = query.text("resourceVersionMatch");
     let version = query.text("resourceVersion");
-    let initial = query.get("sendInitialEvents");
+    let send_initial_events = query.get("sendInitialEvents");
 
     let mut errors = Vec::new();
-    let at = "resourceVersionMatch";
-    if watch {
-        if initial.is_some() {
-            if matching != "NotOlderThan" {
+    let field = "resourceVersionMatch";
+    if is_watch {
+        if send_initial_events.is_some() {
+            if version_match != "NotOlderThan" {
                 errors.push(FieldError::forbidden(
-                    at,
+                    field,
                     "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
                 ));
             }
-            if !matching.is_empty() && matching != "NotOlderThan" {
-                errors.push(FieldError::not_supported(at, matching, &["NotOlderThan"]));
+            if !version_match.is_empty() && version_match != "NotOlderThan" {
+                errors.push(FieldError::not_supported(field, version_match, &["NotOlderThan"]));
             }
-        } else if !matching.is_empty() {
+        } else if !version_match.is_empty() {
             errors.push(FieldError::forbidden(
-                at,
+                field,
                 "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
             ));
         }
     } else {
-        if !matching.is_empty() {
+        if !version_match.is_empty() {
             if version.is_empty() {
                 errors.push(FieldError::forbidden(
-                    at,
+                    field,
                     "resourceVersionMatch is forbidden unless resourceVersion is provided",
                 ));
             }
             if query.has("continue") {
-                errors.push(FieldError::forbidden(at, "resourceVersionMatch is forbidden when continue is provided"));
+                errors
+                    .push(FieldError::forbidden(field, "resourceVersionMatch is forbidden when continue is provided"));
             }
-            if matching != "Exact" && matching != "NotOlderThan" {
-                errors.push(FieldError::not_supported(at, matching, &["Exact", "NotOlderThan", ""]));
+            if version_match != "Exact" && version_match != "NotOlderThan" {
+                errors.push(FieldError::not_supported(field, version_match, &["Exact", "NotOlderThan", ""]));
             }
-            if matching == "Exact" && version == "0" {
+            if version_match == "Exact" && version == "0" {
                 let detail = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
-                errors.push(FieldError::forbidden(at, detail));
+                errors.push(FieldError::forbidden(field, detail));
             }
         }
-        if initial.is_some() {
+        if send_initial_events.is_some() {
             errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
         }
     }

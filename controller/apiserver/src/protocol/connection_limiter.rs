@@ -24,26 +24,26 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    pub fn new(bounds: &ApiLimits) -> ConnectionLimiter {
+    pub fn new(limits: &ApiLimits) -> ConnectionLimiter {
         ConnectionLimiter {
-            open: Limiter::new("API connections", bounds.connections, bounds.connections_per_source),
-            handshakes: Limiter::new("TLS handshakes", bounds.handshakes, bounds.handshakes_per_source),
+            open: Limiter::new("API connections", limits.connections, limits.connections_per_source),
+            handshakes: Limiter::new("TLS handshakes", limits.handshakes, limits.handshakes_per_source),
             anonymous: Limiter::new(
                 "API connections without a client certificate",
-                bounds.anonymous_connections(),
+                limits.anonymous_connections(),
                 usize::MAX,
             ),
         }
     }
 
     /// Accepts a connection, or returns `None` if a limit is reached.
-    pub fn admit(&self, from: IpAddr) -> Option<ConnectionPermit> {
+    pub fn admit(&self, peer: IpAddr) -> Option<ConnectionPermit> {
         Some(ConnectionPermit {
-            _open: self.open.try_acquire(source_of(from))?,
-            handshake: Some(self.handshakes.try_acquire(source_of(from))?),
+            _open: self.open.try_acquire(source_of(peer))?,
+            handshake: Some(self.handshakes.try_acquire(source_of(peer))?),
             anonymous: None,
             anonymous_limit: self.anonymous.clone(),
-            address: from.to_canonical(),
+            address: peer.to_canonical(),
         })
     }
 }
@@ -54,12 +54,12 @@ impl ConnectionPermit {
     }
 
     /// Records the end of the handshake. Returns false if the client has no certificate and too many others have none.
-    pub fn finish_handshake(&mut self, certified: bool) -> bool {
+    pub fn finish_handshake(&mut self, has_certificate: bool) -> bool {
         self.handshake = None;
-        if !certified && self.anonymous.is_none() {
+        if !has_certificate && self.anonymous.is_none() {
             self.anonymous = self.anonymous_limit.try_acquire(source_of(self.address));
         }
-        certified || self.anonymous.is_some()
+        has_certificate || self.anonymous.is_some()
     }
 }
 

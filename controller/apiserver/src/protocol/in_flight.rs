@@ -24,14 +24,14 @@ impl InFlight {
         InFlightGuard(self.0.clone())
     }
 
-    /// Returns once no request has been in flight for `time`.
-    pub async fn idle(&self, time: Duration) {
+    /// Returns once no request has been in flight for `timeout`.
+    pub async fn idle(&self, timeout: Duration) {
         let mut counts = self.0.subscribe();
         loop {
             if counts.wait_for(|count| *count == 0).await.is_err() {
                 return;
             }
-            if tokio::time::timeout(time, counts.changed()).await.is_err() {
+            if tokio::time::timeout(timeout, counts.changed()).await.is_err() {
                 return;
             }
         }
@@ -52,17 +52,17 @@ impl InFlightGuard {
     }
 }
 
-/// Attaches `held` to a streaming response, and drops it with the stream.
-pub fn hold_while_streaming<T: Send + Unpin + 'static>(response: Response, held: T) -> Response {
+/// Attaches `guard` to a streaming response, and drops it with the stream.
+pub fn hold_while_streaming<T: Send + Unpin + 'static>(response: Response, guard: T) -> Response {
     response.map(|body| match body.size_hint().exact() {
         Some(_) => body,
-        None => Body::new(GuardedBody { body, _held: held }),
+        None => Body::new(GuardedBody { body, _guard: guard }),
     })
 }
 
 struct GuardedBody<T> {
     body: Body,
-    _held: T,
+    _guard: T,
 }
 
 impl<T: Unpin> hyper::body::Body for GuardedBody<T> {

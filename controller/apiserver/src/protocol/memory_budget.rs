@@ -40,7 +40,7 @@ pub struct MemoryBudget {
     /// One permit per CPU.
     cpu_slots: Arc<Semaphore>,
     units: usize,
-    wait: Duration,
+    wait_timeout: Duration,
 }
 
 /// A reservation from the budget, released on drop.
@@ -51,10 +51,10 @@ pub struct Reservation {
     share: Option<OwnedSemaphorePermit>,
 }
 
-fn merge_permits(have: &mut Option<OwnedSemaphorePermit>, extra: Option<OwnedSemaphorePermit>) {
-    match (have, extra) {
-        (Some(have), Some(extra)) => have.merge(extra),
-        (have @ None, extra) => *have = extra,
+fn merge_permits(permit: &mut Option<OwnedSemaphorePermit>, extra: Option<OwnedSemaphorePermit>) {
+    match (permit, extra) {
+        (Some(permit), Some(extra)) => permit.merge(extra),
+        (permit @ None, extra) => *permit = extra,
         (Some(_), None) => {}
     }
 }
@@ -69,15 +69,15 @@ impl Reservation {
     /// Shrinks the reservation to `bytes`.
     pub fn shrink_to(&mut self, bytes: usize) {
         if let Some(permit) = &mut self.capacity {
-            let beyond = permit.num_permits().saturating_sub(bytes.div_ceil(UNIT_BYTES));
-            drop(permit.split(beyond));
+            let excess = permit.num_permits().saturating_sub(bytes.div_ceil(UNIT_BYTES));
+            drop(permit.split(excess));
         }
     }
 }
 
 impl MemoryBudget {
-    pub fn new(bounds: &ApiLimits) -> MemoryBudget {
-        let units = (bounds.memory_bytes / UNIT_BYTES).clamp(1, u32::MAX as usize);
+    pub fn new(limits: &ApiLimits) -> MemoryBudget {
+        let units = (limits.memory_bytes / UNIT_BYTES).clamp(1, u32::MAX as usize);
         let cpu_slots = std::thread::available_parallelism().map_or(1, usize::from);
 
         let largest_body = BODY_BYTES_MAX * PARSED_SIZE_FACTOR / UNIT_BYTES;
@@ -92,19 +92,19 @@ impl MemoryBudget {
             share_units,
             cpu_slots,
             units,
-            wait: bounds.memory_wait,
+            wait_timeout: limits.memory_wait,
         }
     }
 
     /// Encodes a large response on a blocking thread, at most one per CPU, so that it does not delay small requests.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
-        run_blocking: impl FnOnce() -> T + Send + 'static,
+        encode: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let turn = self.cpu_slots.clone().acquire_owned().await.map_err(Status::internal_error)?;
+        let cpu_slot = self.cpu_slots.clone().acquire_owned().await.map_err(Status::internal_error)?;
         let result = tokio::task::spawn_blocking(move || {
-            let result = run_blocking();
-            drop(turn);
+            let result = encode();
+            drop(cpu_slot);
             result
         });
         result.await.map_err(|error| Status::internal_error(format!("failed to encode a large response: {error}")))
@@ -135,7 +135,7 @@ impl MemoryBudget {
     async fn acquire(&self, semaphore: &Arc<Semaphore>, bytes: usize) -> Result<Reservation, Status> {
         let units = bytes.div_ceil(UNIT_BYTES);
         let capacity = semaphore.clone().acquire_many_owned(u32::try_from(units).unwrap_or(u32::MAX));
-        match tokio::time::timeout(self.wait, capacity).await {
+        match tokio::time::timeout(self.wait_timeout, capacity).await {
             Ok(Ok(permit)) => Ok(Reservation { capacity: Some(permit), share: None }),
             _ => Err(Status::too_many_requests(
                 "Too many requests, please try again later: the server's memory budget for requests is exhausted",
@@ -152,35 +152,35 @@ pub struct Connection(pub CancellationToken);
 /// Splits a fully encoded response into chunks.
 pub fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
-        let piece = bytes.split_to(bytes.len().min(SMALL_BYTES));
-        (!piece.is_empty()).then_some(piece)
+        let chunk = bytes.split_to(bytes.len().min(SMALL_BYTES));
+        (!chunk.is_empty()).then_some(chunk)
     })
 }
 
 /// A response body that holds its reservation until the client has read it. Chunks are produced on demand. The
-/// connection is closed if the client takes longer than `within`.
+/// connection is closed if the client takes longer than `read_timeout`.
 pub fn body(
     chunks: impl Iterator<Item = Bytes> + Send + 'static,
     reservation: Reservation,
-    within: Duration,
+    read_timeout: Duration,
     connection: Connection,
 ) -> Body {
-    let read = CancellationToken::new();
-    let until = read.clone();
+    let finished = CancellationToken::new();
+    let finished_signal = finished.clone();
     tokio::spawn(async move {
         tokio::select! {
-            () = until.cancelled() => {}
-            () = tokio::time::sleep(within) => {
+            () = finished_signal.cancelled() => {}
+            () = tokio::time::sleep(read_timeout) => {
                 tracing::debug!("closing connection: the client did not read the response in time");
                 connection.0.cancel();
             }
         }
     });
 
-    let rest = (chunks, reservation, read.drop_guard());
-    Body::from_stream(stream::unfold(rest, |mut rest| async move {
-        let piece = rest.0.next()?;
-        Some((Ok::<_, std::convert::Infallible>(piece), rest))
+    let state = (chunks, reservation, finished.drop_guard());
+    Body::from_stream(stream::unfold(state, |mut state| async move {
+        let chunk = state.0.next()?;
+        Some((Ok::<_, std::convert::Infallible>(chunk), state))
     }))
 }
 

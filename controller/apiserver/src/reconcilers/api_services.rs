@@ -17,7 +17,7 @@ use skiff_identity::Trust;
 use skiff_json::{Value, json};
 use skiff_types::meta;
 
-const TRUST_MAP: &str = "extension-apiserver-authentication";
+const TRUST_CONFIG_MAP: &str = "extension-apiserver-authentication";
 
 /// Creates missing APIServices for the built-in groups. Runs once at startup, so that a user can later delegate a group
 /// to another server.
@@ -50,15 +50,15 @@ pub async fn run(client: Client) -> TaskResult {
     let mut backoff = BACKOFF_MIN;
 
     loop {
-        let leading = leadership.borrow_and_update().clone();
+        let leader_state = leadership.borrow_and_update().clone();
         services.mark_unchanged();
         definitions.mark_unchanged();
 
         let is_ready = state.ready.load(std::sync::atomic::Ordering::Acquire);
         let mut succeeded = is_ready;
-        if is_ready && leading.is_leader() {
-            let client = client.fenced(leading.term);
-            probers.monitor(&client, leading.term, state.aggregator.services.delegated());
+        if is_ready && leader_state.is_leader() {
+            let client = client.fenced(leader_state.term);
+            probers.monitor(&client, leader_state.term, state.aggregator.services.delegated());
             succeeded = reconcile_once(&client).await;
         } else {
             probers = Probers::default();
@@ -78,7 +78,7 @@ pub async fn run(client: Client) -> TaskResult {
 
 /// Reconciles once and returns whether it succeeded.
 async fn reconcile_once(client: &Client) -> bool {
-    let done = async {
+    let round = async {
         // Without TLS there are no CAs to publish.
         if let Some(trust) = &client.state.config.trust {
             publish_trust(client, trust).await?;
@@ -86,7 +86,7 @@ async fn reconcile_once(client: &Client) -> bool {
         sync_crd_services(client).await?;
         cluster_info::publish(client).await
     };
-    report_round("reconciling APIServices and the cluster's ConfigMaps", done.await).is_some()
+    report_round("reconciling APIServices and the cluster's ConfigMaps", round.await).is_some()
 }
 
 /// Creates and deletes APIServices to match the groups of CRDs.
@@ -94,18 +94,19 @@ async fn sync_crd_services(client: &Client) -> Result<(), Status> {
     let state = &client.state;
     let kind = kind()?;
     state.definitions.reach_local(&state.store).await?;
-    let is_defined = |service: &Value| meta::label(service, aggregation::MANAGED) == Some("true");
-    let desired: Vec<Value> = aggregation::local_api_services(&state.kinds()).into_iter().filter(is_defined).collect();
+    let is_crd_managed = |service: &Value| meta::label(service, aggregation::MANAGED) == Some("true");
+    let desired: Vec<Value> =
+        aggregation::local_api_services(&state.kinds()).into_iter().filter(is_crd_managed).collect();
     let existing = state.aggregator.services.all();
 
     for service in &desired {
-        if !existing.iter().any(|known| known.name == meta::name(service)) {
+        if !existing.iter().any(|cached| cached.name == meta::name(service)) {
             ensure(client, &kind, service.clone()).await?;
         }
     }
 
-    let is_wanted = |known: &ApiService| desired.iter().any(|service| meta::name(service) == known.name);
-    for stale in existing.iter().filter(|known| known.is_crd_managed && !is_wanted(known)) {
+    let is_desired = |cached: &ApiService| desired.iter().any(|service| meta::name(service) == cached.name);
+    for stale in existing.iter().filter(|cached| cached.is_crd_managed && !is_desired(cached)) {
         match client.delete(&kind, "", &stale.name, &DeleteOptions::default()).await {
             Err(status) if status.code() != 404 => return Err(status),
             _ => {}
@@ -130,15 +131,15 @@ async fn publish_trust(client: &Client, trust: &Trust) -> Result<(), Status> {
     });
 
     let kind = kinds::by_resource("", "v1", "configmaps").ok_or_else(Status::no_such_resource)?;
-    match client.find(&kind, "kube-system", TRUST_MAP).await? {
-        Some(found) if found["data"] == data => Ok(()),
+    match client.find(&kind, "kube-system", TRUST_CONFIG_MAP).await? {
+        Some(existing) if existing["data"] == data => Ok(()),
         Some(_) => {
             let patch = json!({"data": data});
-            client.patch(&kind, "kube-system", TRUST_MAP, "", PatchType::Merge, &patch).await.map(drop)
+            client.patch(&kind, "kube-system", TRUST_CONFIG_MAP, "", PatchType::Merge, &patch).await.map(drop)
         }
         None => {
-            let map = json!({"metadata": {"name": TRUST_MAP, "namespace": "kube-system"}, "data": data});
-            client.create(&kind, "kube-system", map).await.map(drop)
+            let config_map = json!({"metadata": {"name": TRUST_CONFIG_MAP, "namespace": "kube-system"}, "data": data});
+            client.create(&kind, "kube-system", config_map).await.map(drop)
         }
     }
 }

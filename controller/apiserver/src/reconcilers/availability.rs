@@ -26,8 +26,8 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const PARALLEL_RETRIES: usize = 4;
 
 pub fn kind() -> Result<Arc<Kind>, Status> {
-    let found = kinds::by_resource(aggregation::REGISTRATION_GROUP, "v1", "apiservices");
-    found.ok_or_else(|| Status::internal_error("the APIService kind is not registered"))
+    let kind = kinds::by_resource(aggregation::REGISTRATION_GROUP, "v1", "apiservices");
+    kind.ok_or_else(|| Status::internal_error("the APIService kind is not registered"))
 }
 
 struct Prober {
@@ -43,9 +43,7 @@ pub struct Probers(BTreeMap<String, Prober>);
 impl Probers {
     /// Runs probes for exactly these APIServices. `client` is fenced to `term`.
     pub fn monitor(&mut self, client: &Client, term: Term, services: Vec<Arc<ApiService>>) {
-        self.0.retain(|_, update_availability| {
-            update_availability.term == term && services.contains(&update_availability.service)
-        });
+        self.0.retain(|_, prober| prober.term == term && services.contains(&prober.service));
         for service in services {
             self.0.entry(service.name.clone()).or_insert_with(|| {
                 let task = tokio::spawn(monitor(client.clone(), service.clone()));
@@ -83,13 +81,13 @@ async fn update_availability(client: &Client, service: &ApiService) -> Result<bo
 
 async fn probe(client: &Client, service: &ApiService) -> Result<Availability, Status> {
     let state = &client.state;
-    let Some(behind) = &service.backend else { return Ok(aggregation::local()) };
+    let Some(service_ref) = &service.backend else { return Ok(aggregation::local()) };
 
-    let key = keys::object_of("", "services", &behind.namespace, &behind.name);
+    let key = keys::object_of("", "services", &service_ref.namespace, &service_ref.name);
     let backing_service = state.read_key(&key, Consistency::Local).await?.map(|service| service.decode());
-    let slices = state.dialer.slices(&behind.namespace, &behind.name).await?;
-    if let Some(missing) = aggregation::check_endpoints(behind, backing_service.as_ref(), &slices) {
-        return Ok(missing);
+    let slices = state.dialer.slices(&service_ref.namespace, &service_ref.name).await?;
+    if let Some(unavailable) = aggregation::check_endpoints(service_ref, backing_service.as_ref(), &slices) {
+        return Ok(unavailable);
     }
 
     let path = service.path();
@@ -98,6 +96,6 @@ async fn probe(client: &Client, service: &ApiService) -> Result<Availability, St
         return Ok(Availability::passed());
     }
 
-    let further = (0..PARALLEL_RETRIES).map(|_| Box::pin(attempt()));
-    Ok(select_ok(further).await.map_or_else(Availability::discovery_failed, |_| Availability::passed()))
+    let retries = (0..PARALLEL_RETRIES).map(|_| Box::pin(attempt()));
+    Ok(select_ok(retries).await.map_or_else(Availability::discovery_failed, |_| Availability::passed()))
 }

@@ -119,15 +119,15 @@ pub async fn ensure(
             other => other.map(|_| ()),
         },
         Err(status) => Err(status),
-        Ok(found) => {
-            let is_managed = meta::annotation(&found, AUTO_UPDATE) == Some("true");
+        Ok(existing) => {
+            let is_managed = meta::annotation(&existing, AUTO_UPDATE) == Some("true");
             let is_aggregated = object.get("aggregationRule").is_some();
-            if !is_managed || is_aggregated || found.get("rules") == object.get("rules") {
+            if !is_managed || is_aggregated || existing.get("rules") == object.get("rules") {
                 return Ok(());
             }
-            let mut new = found.clone();
-            new["rules"] = object["rules"].clone();
-            match client.update(&kind, namespace, new).await {
+            let mut updated = existing.clone();
+            updated["rules"] = object["rules"].clone();
+            match client.update(&kind, namespace, updated).await {
                 Err(status) if status.reason == "Conflict" => Ok(()),
                 other => other.map(|_| ()),
             }

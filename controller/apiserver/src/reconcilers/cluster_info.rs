@@ -34,10 +34,10 @@ pub async fn publish(client: &Client) -> Result<(), Status> {
     );
     let kind = kinds::by_resource("", "v1", "configmaps").ok_or_else(Status::no_such_resource)?;
     let metadata = json!({"name": NAME, "namespace": NAMESPACE});
-    let map = json!({"metadata": metadata, "data": {"kubeconfig": kubeconfig}});
+    let config_map = json!({"metadata": metadata, "data": {"kubeconfig": kubeconfig}});
     match client.find(&kind, NAMESPACE, NAME).await? {
-        Some(found) if found["data"]["kubeconfig"] == kubeconfig => Ok(()),
-        Some(_) => client.patch(&kind, NAMESPACE, NAME, "", PatchType::Merge, &map).await.map(drop),
+        Some(existing) if existing["data"]["kubeconfig"] == kubeconfig => Ok(()),
+        Some(_) => client.patch(&kind, NAMESPACE, NAME, "", PatchType::Merge, &config_map).await.map(drop),
         None => {
             let rule =
                 json!({"verbs": ["get"], "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NAME]});
@@ -48,7 +48,7 @@ pub async fn publish(client: &Client) -> Result<(), Status> {
                 "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": "system:authenticated"}],
             });
             ensure(client, RBAC, "rolebindings", NAMESPACE, binding).await?;
-            client.create(&kind, NAMESPACE, map).await.map(drop)
+            client.create(&kind, NAMESPACE, config_map).await.map(drop)
         }
     }
 }

@@ -28,22 +28,22 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// Runs all queries and stores each result as it arrives, so that one slow server does not delay the others. Results of
 /// queries that are no longer needed are dropped.
 pub async fn fetch_all(aggregator: &Arc<Aggregator>, client: &Client, queries: BTreeSet<HpaQuery>) {
-    let note = |change: &mut dyn FnMut(&mut QueryResults)| {
+    let update_results = |change: &mut dyn FnMut(&mut QueryResults)| {
         change(&mut aggregator.query_results.write());
     };
-    note(&mut |results| {
-        let still_wanted = results.iter().filter(|(query, _)| queries.contains(query));
-        *results = still_wanted.map(|(query, outcomes)| (query.clone(), outcomes.clone())).collect();
+    update_results(&mut |results| {
+        let retained = results.iter().filter(|(query, _)| queries.contains(query));
+        *results = retained.map(|(query, outcome)| (query.clone(), outcome.clone())).collect();
     });
 
     let run_query = |query: HpaQuery| async move {
-        let at = aggregator.context.now();
+        let queried_at = aggregator.context.now();
         let response = resolve(aggregator, client, &query).await;
-        (query, QueryResult { at, response })
+        (query, QueryResult { at: queried_at, response })
     };
     let mut outcomes = stream::iter(queries.clone()).map(run_query).buffer_unordered(CONCURRENCY);
-    while let Some((query, outcomes)) = outcomes.next().await {
-        note(&mut |results| drop(results.insert(query.clone(), outcomes.clone())));
+    while let Some((query, outcome)) = outcomes.next().await {
+        update_results(&mut |results| drop(results.insert(query.clone(), outcome.clone())));
     }
 }
 
@@ -106,15 +106,15 @@ async fn fetch_metric(
     path: &str,
     query: &[(&str, &String)],
 ) -> Result<QueryResponse, String> {
-    let failed = |reason: String| format!("unable to get metric {}: {reason}", series.name);
+    let describe_error = |reason: String| format!("unable to get metric {}: {reason}", series.name);
     let services = aggregator.services.aggregated();
-    let of_group = services.iter().filter(|service| service.group == group);
+    let candidates = services.iter().filter(|service| service.group == group);
     // Prefer the newest available version.
-    let service: &Arc<ApiService> = of_group
+    let service: &Arc<ApiService> = candidates
         .max_by_key(|service| (service.is_available, service.version_priority, service.version.clone()))
-        .ok_or_else(|| failed(format!("no metrics API ({group}) registered")))?;
+        .ok_or_else(|| describe_error(format!("no metrics API ({group}) registered")))?;
     if !service.is_available {
-        return Err(failed(format!("the server behind {} is not available", service.name)));
+        return Err(describe_error(format!("the server behind {} is not available", service.name)));
     }
 
     let query = query.iter().filter(|(_, value)| !value.is_empty());
@@ -122,9 +122,9 @@ async fn fetch_metric(
     let separator = if query.is_empty() { "" } else { "?" };
     let path = format!("{}{path}{separator}{}", service.path(), query.join("&"));
 
-    let bytes = backend::get(aggregator, service, &path, "application/json").await.map_err(failed)?;
-    let list = skiff_json::from_slice(&bytes).map_err(|error| failed(format!("{path}: {error}")))?;
-    QueryResponse::from_metrics(&list).map_err(|error| failed(error.0))
+    let bytes = backend::get(aggregator, service, &path, "application/json").await.map_err(describe_error)?;
+    let list = skiff_json::from_slice(&bytes).map_err(|error| describe_error(format!("{path}: {error}")))?;
+    QueryResponse::from_metrics(&list).map_err(|error| describe_error(error.0))
 }
 
 #[cfg(test)]

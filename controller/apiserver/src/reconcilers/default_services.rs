@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// After this many periods the endpoints are written again, in case they were deleted.
 const REPAIR_PERIODS: u32 = 120;
-const SLICES: &str = "kubernetes.io/service-name=kubernetes";
+const SLICE_SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 
 /// Creates the Services if they are missing.
 pub async fn ensure_services(state: &State, client: &Client) -> Result<(), Status> {
@@ -109,26 +109,27 @@ fn servers(state: &State) -> Vec<SocketAddr> {
 pub async fn reconcile_endpoints(state: Arc<State>) -> TaskResult {
     let mut leadership = state.store.store().leadership();
     let mut written: Option<Vec<SocketAddr>> = None;
-    let mut age = 0;
+    let mut periods_since_write = 0;
 
     loop {
-        let leading = leadership.borrow_and_update().clone();
-        if leading.is_leader() {
+        let leader_state = leadership.borrow_and_update().clone();
+        if leader_state.is_leader() {
             let desired = servers(&state);
-            if written.as_ref() != Some(&desired) || age >= REPAIR_PERIODS {
-                let client =
-                    Client::new(state.clone(), super::bootstrap::user()).with_manager("skiff").fenced(leading.term);
+            if written.as_ref() != Some(&desired) || periods_since_write >= REPAIR_PERIODS {
+                let client = Client::new(state.clone(), super::bootstrap::user())
+                    .with_manager("skiff")
+                    .fenced(leader_state.term);
                 let result = write(&client, &desired).await;
                 if report_round("updating the endpoints of the kubernetes Service", result).is_some() {
                     written = Some(desired);
-                    age = 0;
+                    periods_since_write = 0;
                 }
             }
         } else {
             written = None;
         }
 
-        age += 1;
+        periods_since_write += 1;
         if let Ok(changed) = tokio::time::timeout(PERIOD, leadership.changed()).await {
             changed?;
         }
@@ -149,8 +150,11 @@ async fn write(client: &Client, servers: &[SocketAddr]) -> Result<(), Status> {
         client.patch(&slices, "default", meta::name(slice), "", force, slice).await?;
     }
 
-    let found = client.list(&slices, &Select::labels("default", SLICES)).await?;
-    for slice in found.items.iter().filter(|slice| desired.iter().all(|wanted| meta::name(wanted) != meta::name(slice)))
+    let existing = client.list(&slices, &Select::labels("default", SLICE_SELECTOR)).await?;
+    for slice in existing
+        .items
+        .iter()
+        .filter(|slice| desired.iter().all(|desired_slice| meta::name(desired_slice) != meta::name(slice)))
     {
         let options = DeleteOptions::default();
         match client.delete(&slices, "default", meta::name(slice), &options).await {

@@ -49,15 +49,15 @@ async fn ensure_one(client: &Client, kind: &Kind, object: Value) -> Result<(), S
         };
     };
 
-    let is_ours = meta::annotation(&existing, fairness::AUTO_UPDATE) == Some("true");
-    if !is_ours || fairness::is_mandatory(meta::name(&object)) || existing["spec"] == object["spec"] {
+    let is_auto_updated = meta::annotation(&existing, fairness::AUTO_UPDATE) == Some("true");
+    if !is_auto_updated || fairness::is_mandatory(meta::name(&object)) || existing["spec"] == object["spec"] {
         return Ok(());
     }
 
     existing["spec"] = object["spec"].clone();
     match client.update(kind, "", existing).await {
         Err(status) if status.reason == "Conflict" => Ok(()),
-        done => done.map(drop),
+        result => result.map(drop),
     }
 }
 
@@ -68,11 +68,11 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
     let mut changes = fairness.changes();
 
     loop {
-        let leading = leadership.borrow_and_update().clone();
+        let leader_state = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
         let is_ready = state.ready.load(Ordering::Acquire);
-        let succeeded = if is_ready && leading.is_leader() {
-            report_round("reconciling flow control objects", reconcile_once(&client.fenced(leading.term)).await)
+        let succeeded = if is_ready && leader_state.is_leader() {
+            report_round("reconciling flow control objects", reconcile_once(&client.fenced(leader_state.term)).await)
                 .is_some()
         } else {
             is_ready
@@ -89,8 +89,8 @@ pub async fn run(client: Client, fairness: Fairness) -> TaskResult {
 async fn reconcile_once(client: &Client) -> Result<(), Status> {
     let state = &client.state;
     let list = async |resource: &str| -> Result<Vec<Value>, Status> {
-        let found = state.scan(&keys::prefix_of(GROUP, resource)).await?;
-        Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
+        let response = state.scan(&keys::prefix_of(GROUP, resource)).await?;
+        Ok(response.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
     };
     let levels = list("prioritylevelconfigurations").await?;
     let schemas = list("flowschemas").await?;

@@ -26,12 +26,13 @@ pub async fn reconcile_status(client: Client, policies: Policies) -> TaskResult 
     };
     let mut leadership = client.state.store.store().leadership();
     loop {
-        let leads = leadership.borrow_and_update().is_leader();
-        let before = policies.now();
-        let is_done = !leads || report_round("type-checking policies", reconcile_once(&client, &kind).await).is_some();
+        let is_leader = leadership.borrow_and_update().is_leader();
+        let snapshot = policies.now();
+        let is_done =
+            !is_leader || report_round("type-checking policies", reconcile_once(&client, &kind).await).is_some();
         tokio::select! {
             changed = leadership.changed() => changed?,
-            () = policies.changed(&before) => {}
+            () = policies.changed(&snapshot) => {}
             () = tokio::time::sleep(RETRY_DELAY), if !is_done => {}
         }
     }

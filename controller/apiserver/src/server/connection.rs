@@ -55,8 +55,8 @@ impl Http2Limits {
         }
     }
 
-    /// Configures HTTP/1 and HTTP/2 with these limits. `head` is the HTTP/1 header timeout.
-    fn protocols(self, head: Duration) -> auto::Builder<TokioExecutor> {
+    /// Configures HTTP/1 and HTTP/2 with these limits. `header_timeout` applies to HTTP/1.
+    fn protocols(self, header_timeout: Duration) -> auto::Builder<TokioExecutor> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -65,7 +65,11 @@ impl Http2Limits {
             .initial_connection_window_size(self.connection_bytes)
             .keep_alive_interval(Some(PING_INTERVAL))
             .timer(TokioTimer::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(Some(head)).max_buf_size(HEADERS_BYTES_MAX);
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(Some(header_timeout))
+            .max_buf_size(HEADERS_BYTES_MAX);
         builder
     }
 }
@@ -75,13 +79,13 @@ struct Origin {
     source: PeerSource,
     peer: Option<PeerCertificate>,
     /// Lets a request handler close the connection.
-    end: Connection,
+    close_handle: Connection,
 }
 
 impl Origin {
     fn mark(&self, request: Request<Incoming>) -> Request<Body> {
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(self.end.clone());
+        request.extensions_mut().insert(self.close_handle.clone());
         request.extensions_mut().insert(self.source);
         if let Some(peer) = &self.peer {
             request.extensions_mut().insert(peer.clone());
@@ -91,8 +95,8 @@ impl Origin {
 }
 
 /// Returns if no request arrives within `wait`. The HTTP timeouts only start after the first request.
-async fn first_request_timeout(wait: Duration, has_request: &AtomicBool) {
-    tokio::time::sleep(wait).await;
+async fn first_request_timeout(timeout: Duration, has_request: &AtomicBool) {
+    tokio::time::sleep(timeout).await;
     if has_request.load(Ordering::Relaxed) {
         std::future::pending().await
     }
@@ -150,9 +154,9 @@ impl ApiServer {
         let has_request = AtomicBool::new(false);
         let in_flight = InFlight::default();
         let first_request = self.limits().first_request;
-        let idle = self.limits().idle;
+        let idle_timeout = self.limits().idle;
         let protocols = Http2Limits::of(peer.as_ref(), user.as_ref()).protocols(first_request);
-        let origin = Origin { source, peer, end: Connection::default() };
+        let origin = Origin { source, peer, close_handle: Connection::default() };
 
         let service = hyper::service::service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
@@ -166,30 +170,30 @@ impl ApiServer {
 
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
-        let silent = first_request_timeout(first_request, &has_request);
+        let request_timeout = first_request_timeout(first_request, &has_request);
         let revoked = self.wait_until_revoked(origin.peer.as_ref());
-        tokio::pin!(silent, revoked);
+        tokio::pin!(request_timeout, revoked);
 
-        let mut is_leaving = false;
-        let ended = loop {
+        let mut is_closing = false;
+        let result = loop {
             tokio::select! {
-                ended = connection.as_mut() => break ended,
-                () = &mut silent => {
+                result = connection.as_mut() => break result,
+                () = &mut request_timeout => {
                     tracing::debug!("closed connection: timed out waiting for the first request");
                     return;
                 }
-                () = origin.end.0.cancelled() => return,
+                () = origin.close_handle.0.cancelled() => return,
                 () = &mut revoked => {
                     tracing::info!("closed connection: client certificate expired or revoked");
                     return;
                 }
                 // Shut down gracefully first, so that no request in transit is lost. Close on the second timeout.
-                () = in_flight.idle(idle), if origin.peer.is_none() => {
-                    tracing::debug!(is_leaving, "closing idle connection");
-                    if is_leaving {
+                () = in_flight.idle(idle_timeout), if origin.peer.is_none() => {
+                    tracing::debug!(is_leaving = is_closing, "closing idle connection");
+                    if is_closing {
                         return;
                     }
-                    is_leaving = true;
+                    is_closing = true;
                     connection.as_mut().graceful_shutdown();
                 }
                 () = shutdown.cancelled() => {
@@ -199,7 +203,7 @@ impl ApiServer {
             }
         };
 
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "connection failed");
         }
     }

@@ -111,8 +111,8 @@ impl ApiServer {
     ) -> anyhow::Result<Self> {
         let context = Arc::new(Context { config, store: store.into() });
         let Context { config, store } = &*context;
-        let selected = SelectorCache::default();
-        let dialer = Dialer::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
+        let selector_cache = SelectorCache::default();
+        let dialer = Dialer::new(store.clone(), selector_cache.clone(), config.outside.clone(), nodes);
         let metrics = Arc::new(Metrics::new(context.config.verb_labels));
         let converter = Converter { context: context.clone(), dialer: dialer.clone(), metrics };
         let authorizer = Arc::new(AuthorizerChain::start(context.clone(), dialer.clone(), &plugins.authorizers)?);
@@ -133,7 +133,7 @@ impl ApiServer {
             context: context.clone(),
             authorizer,
             converter,
-            selector_cache: selected,
+            selector_cache,
             audit,
         });
 
@@ -267,7 +267,7 @@ impl ApiServer {
                 accepted = listener.accept() => accepted,
                 () = shutdown.cancelled() => break,
             };
-            let (stream, from) = match accepted {
+            let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
@@ -275,7 +275,7 @@ impl ApiServer {
                     continue;
                 }
             };
-            let Some(permit) = limiter.admit(from.ip()) else { continue };
+            let Some(permit) = limiter.admit(peer.ip()) else { continue };
             let _ = stream.set_nodelay(true);
 
             let server = self.clone();
@@ -321,33 +321,33 @@ impl ApiServer {
             return response;
         }
 
-        let started = Instant::now();
+        let started_at = Instant::now();
         self.state.metrics.begin();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method().as_str(), request.uri().path(), &query);
         let is_head = request.method() == Method::HEAD;
         let accept =
             request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_string();
-        let (info, unreadable) = match info {
+        let (info, parse_error) = match info {
             Ok(info) => (info, None),
             Err(status) => (RequestInfo::default(), Some(status)),
         };
 
         let mut trace = RequestTrace::of(&self.state, &request, &info);
-        let outcome = match (unreadable, self.check_certificate(request.extensions().get::<PeerCertificate>())) {
+        let outcome = match (parse_error, self.check_certificate(request.extensions().get::<PeerCertificate>())) {
             (None, Ok(())) => self.route(request, &info, query, certificate, address, &mut trace).await,
             (None, Err(rejected)) => Err(rejected),
             // Authenticate first, so that unauthenticated clients cannot probe for paths.
             (Some(status), _) => {
-                let known = authenticate(&self.state.authenticator, request.headers(), certificate, "").await;
-                Err(known.err().unwrap_or(status))
+                let authenticated = authenticate(&self.state.authenticator, request.headers(), certificate, "").await;
+                Err(authenticated.err().unwrap_or(status))
             }
         };
 
         let mut response = outcome.unwrap_or_else(|status| {
             let offers = Offers { shapes: Shapes::PlainOnly, protobuf: true };
-            let wanted = media::negotiate(&accept, offers).unwrap_or_default();
-            respond::status(&trace.record_error(status), wanted)
+            let format = media::negotiate(&accept, offers).unwrap_or_default();
+            respond::status(&trace.record_error(status), format)
         });
         response
             .headers_mut()
@@ -357,7 +357,7 @@ impl ApiServer {
             *response.body_mut() = Body::empty();
         }
 
-        self.state.metrics.end_request(&self.state.kinds(), &info, response.status().as_u16(), started.elapsed());
+        self.state.metrics.end_request(&self.state.kinds(), &info, response.status().as_u16(), started_at.elapsed());
         request_log::finished(&info, response.status().as_u16());
         trace.finish(response)
     }
@@ -367,46 +367,49 @@ impl ApiServer {
     async fn encode_reply(
         &self,
         reply: Reply,
-        wanted: ResponseFormat,
+        format: ResponseFormat,
         include: &str,
         parts: &mut http::request::Parts,
         trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
-        let stored = match &reply {
+        let stored_bytes = match &reply {
             Reply::List(list) => list.items.bytes(),
             _ => 0,
         };
-        if stored <= memory_budget::SMALL_BYTES {
-            return Ok(trace.capture_response(reply.encode(wanted, include)?).await);
+        if stored_bytes <= memory_budget::SMALL_BYTES {
+            return Ok(trace.capture_response(reply.encode(format, include)?).await);
         }
 
         let connection = parts.extensions.remove::<Connection>().unwrap_or_default();
         let reply = match reply {
-            Reply::List(list) if respond::is_spliced(wanted) && !trace.wants_response_body() => {
-                let held = self.state.budget.take(respond::streaming_cost(&list)).await?;
+            Reply::List(list) if respond::is_spliced(format) && !trace.wants_response_body() => {
+                let reservation = self.state.budget.take(respond::streaming_cost(&list)).await?;
                 let list = if list.items.is_sealed() {
                     self.state.budget.run_blocking(|| list.decrypt()).await??
                 } else {
                     list.decrypt()?
                 };
-                let within = self.limits().read_timeout(stored);
-                let body = memory_budget::body(respond::chunks(list), held, within, connection);
+                let read_timeout = self.limits().read_timeout(stored_bytes);
+                let body = memory_budget::body(respond::chunks(list), reservation, read_timeout, connection);
                 return Ok(respond::response(200, "application/json", body));
             }
             other => other,
         };
 
-        let mut held = self.state.budget.take(reply.encoding_cost(wanted)).await?;
+        let mut reservation = self.state.budget.take(reply.encoding_cost(format)).await?;
         let include = include.to_owned();
-        let encoded = self.state.budget.run_blocking(move || reply.encode(wanted, &include)).await??;
+        let encoded = self.state.budget.run_blocking(move || reply.encode(format, &include)).await??;
         let (head, body) = encoded.into_parts();
         let bytes = body.collect().await.map_err(Status::internal_error)?.to_bytes();
         trace.capture_response_bytes(&bytes);
 
         // The parsed objects are freed. Reserve only the encoded bytes, which the client may read slowly.
-        held.shrink_to(bytes.len());
-        let within = self.limits().read_timeout(bytes.len());
-        Ok(Response::from_parts(head, memory_budget::body(memory_budget::chunks(bytes), held, within, connection)))
+        reservation.shrink_to(bytes.len());
+        let read_timeout = self.limits().read_timeout(bytes.len());
+        Ok(Response::from_parts(
+            head,
+            memory_budget::body(memory_budget::chunks(bytes), reservation, read_timeout, connection),
+        ))
     }
 
     /// Rejects a certificate that is no longer valid, such as that of a removed node.
@@ -429,7 +432,7 @@ impl ApiServer {
             self.is_proxy(peer) && skiff_identity::common_name(&peer.der).as_deref() == Some(FRONT_PROXY)
         };
         match remote::read(headers).filter(|_| peer_certificate.is_some_and(is_proxy)) {
-            Some(trace) => Ok(trace),
+            Some(proxied_user) => Ok(proxied_user),
             None => authenticate(&self.state.authenticator, headers, user, path).await,
         }
     }
@@ -454,17 +457,17 @@ impl ApiServer {
         trace.set_user(&user).await;
         request_log::set_user(&user);
 
-        let wanted = Attributes::from(info);
-        let impersonation = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
+        let attributes = Attributes::from(info);
+        let impersonation = impersonate(&state.authorizer, &user, request.headers(), &attributes).await?;
         if let Some(impersonation) = &impersonation {
             trace.set_impersonated(impersonation);
         }
         let user = impersonation.map_or(user, |impersonation| impersonation.user);
 
         trace.set_flow_class(state.fairness.classify(&user, info));
-        let decision = authorize::decide(&state.authorizer, &user, &wanted).await?;
+        let decision = authorize::decide(&state.authorizer, &user, &attributes).await?;
         trace.set_decision(&decision);
-        authorize::enforce(decision, &user, &wanted)?;
+        authorize::enforce(decision, &user, &attributes)?;
         if info.verb != "watch" && !dispatch::is_connect(info) {
             query.check_timeout()?;
         }
@@ -502,12 +505,12 @@ impl ApiServer {
         trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
         let state = &self.state;
-        let text = |name: http::HeaderName| {
+        let header = |name: http::HeaderName| {
             parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_string()
         };
-        let agent = manager_of(&text(USER_AGENT));
-        let accept = text(ACCEPT);
-        let content_type = text(CONTENT_TYPE);
+        let agent = manager_of(&header(USER_AGENT));
+        let accept = header(ACCEPT);
+        let content_type = header(CONTENT_TYPE);
 
         let kinds = match state.kinds() {
             kinds if kinds.by_resource(&info.group, &info.version, &info.resource).is_some() => kinds,
@@ -537,11 +540,11 @@ impl ApiServer {
             shapes: if is_review { Shapes::PlainOnly } else { Shapes::Objects },
             protobuf: kind.is_some_and(|kind| protobuf::has_kind(&kind)),
         };
-        let mut wanted = media::negotiate(&accept, offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
-        wanted.pretty |= query.flag("pretty");
+        let mut format = media::negotiate(&accept, offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
+        format.pretty |= query.flag("pretty");
         let include = query.text("includeObject").to_string();
 
-        let (body, _held) = request_body::body(body, media::essence(&content_type), &user.name, state).await?;
+        let (body, _reservation) = request_body::body(body, media::essence(&content_type), &user.name, state).await?;
         let _seat = state.fairness.acquire_seat(&user, info).await?;
         let request_parts = RequestParts { user, info: info.clone(), query, body, agent, fence: None };
         let mut call = dispatch::call(kinds, request_parts)?;
@@ -550,7 +553,7 @@ impl ApiServer {
         trace.collect_from(&mut call);
         trace.outcome(&reply);
 
-        let reply = self.encode_reply(reply?, wanted, &include, &mut parts, trace).await?;
+        let reply = self.encode_reply(reply?, format, &include, &mut parts, trace).await?;
         if info.verb == "watch" && body::is_websocket(&parts) {
             return body::send_as_messages(&mut parts, reply, true).await;
         }
@@ -575,48 +578,48 @@ pub struct PeerCertificate {
 
 /// The field manager of a client that does not name one: the first word of its user agent.
 fn manager_of(agent: &str) -> String {
-    let word = agent.split('/').next().unwrap_or_default();
-    let clean: String = word.chars().filter(|character| !character.is_control()).take(128).collect();
-    if clean.is_empty() { "unknown".into() } else { clean }
+    let product = agent.split('/').next().unwrap_or_default();
+    let manager: String = product.chars().filter(|character| !character.is_control()).take(128).collect();
+    if manager.is_empty() { "unknown".into() } else { manager }
 }
 
 /// Creates the bootstrap objects, and then marks the server as ready.
 async fn prepare(client: Client) -> TaskResult {
     let state = &client.state;
-    let first = || async {
+    let create_required = || async {
         bootstrap::run(&client).await?;
         if state.config.controllers {
             builtin_classes::create_missing(&client).await?;
         }
         default_services::ensure_services(state, &client).await
     };
-    retry_until_ok(first).await;
+    retry_until_ok(create_required).await;
 
-    let further = || async {
+    let create_optional = || async {
         flow_control::ensure(&client).await?;
         api_services::register(&client).await?;
         service_cidrs::ensure(&client).await?;
         builtin_classes::remove_disabled(&client).await
     };
-    let mut further = std::pin::pin!(retry_until_ok(further));
-    let is_made = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut further).await.is_ok();
+    let mut create_optional = std::pin::pin!(retry_until_ok(create_optional));
+    let is_complete = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut create_optional).await.is_ok();
     if let Err(error) = state.authorizer.policy.refresh(&state.store).await {
         tracing::debug!("the RBAC cache may not have the bootstrap roles yet: {error}");
     }
 
     state.ready.store(true, Ordering::Release);
     state.tasks().with(state.clone()).spawn("api-endpoints", default_services::reconcile_endpoints);
-    if !is_made {
-        further.await;
+    if !is_complete {
+        create_optional.await;
     }
     Ok(())
 }
 
-/// Retries with backoff until `make` succeeds.
-async fn retry_until_ok<F: Future<Output = Result<(), Status>>>(make: impl Fn() -> F) {
-    let mut wait = Duration::from_millis(50);
-    while report_round("creating the bootstrap objects", make().await).is_none() {
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(Duration::from_secs(2));
+/// Retries with backoff until `attempt` succeeds.
+async fn retry_until_ok<F: Future<Output = Result<(), Status>>>(attempt: impl Fn() -> F) {
+    let mut backoff = Duration::from_millis(50);
+    while report_round("creating the bootstrap objects", attempt().await).is_none() {
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(Duration::from_secs(2));
     }
 }

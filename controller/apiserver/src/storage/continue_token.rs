@@ -58,11 +58,11 @@ impl ContinueToken {
 }
 
 fn base64_problem(error: &base64::DecodeError, text: &str) -> String {
-    let at = match error {
-        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => *at,
+    let offset = match error {
+        base64::DecodeError::InvalidByte(offset, _) | base64::DecodeError::InvalidLastSymbol(offset, _) => *offset,
         _ => text.len(),
     };
-    format!("illegal base64 data at input byte {at}")
+    format!("illegal base64 data at input byte {offset}")
 }
 
 /// Formats a JSON error in Go's wording.

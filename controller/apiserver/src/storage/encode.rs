@@ -44,7 +44,7 @@ impl Stored {
             for (key, value) in
                 metadata.iter().filter(|(key, _)| !matches!(key.as_str(), "resourceVersion" | "selfLink"))
             {
-                field(&mut out, key, value, &mut is_first);
+                write_field(&mut out, key, value, &mut is_first);
             }
         }
         out.push(b'}');
@@ -52,7 +52,7 @@ impl Stored {
         is_first = false;
         for (key, value) in object.iter().filter(|(key, _)| !matches!(key.as_str(), "kind" | "apiVersion" | "metadata"))
         {
-            field(&mut out, key, value, &mut is_first);
+            write_field(&mut out, key, value, &mut is_first);
         }
         out.push(b'}');
 
@@ -76,39 +76,39 @@ impl Stored {
 
     /// The stored apiVersion (`v1`, `apps/v1`), read from the start of the bytes.
     pub fn api_version(&self) -> Option<&str> {
-        let head = std::str::from_utf8(&self.bytes[..self.metadata_at()?]).ok()?;
+        let head = std::str::from_utf8(&self.bytes[..self.metadata_offset()?]).ok()?;
         let (_, version) = head.split_once("\"apiVersion\":\"")?;
         version.split('"').next()
     }
 
     /// The offset of `"metadata":{`. Kind and apiVersion precede it and cannot contain these bytes unescaped.
-    fn metadata_at(&self) -> Option<usize> {
+    fn metadata_offset(&self) -> Option<usize> {
         self.bytes.windows(METADATA.len()).position(|window| window == METADATA)
     }
 
-    /// Appends the object as JSON. Without `typed`, kind and apiVersion are left out, as in lists of built-in kinds.
-    pub fn write_to(&self, out: &mut Vec<u8>, typed: bool) {
-        let Some(at) = self.metadata_at() else {
+    /// Appends the object as JSON. Without `has_type`, kind and apiVersion are left out, as in built-in lists.
+    pub fn write_to(&self, out: &mut Vec<u8>, has_type: bool) {
+        let Some(metadata_start) = self.metadata_offset() else {
             out.extend_from_slice(&self.bytes);
             return;
         };
-        if typed {
-            out.extend_from_slice(&self.bytes[..at]);
+        if has_type {
+            out.extend_from_slice(&self.bytes[..metadata_start]);
         } else {
             out.push(b'{');
         }
 
-        let inside = at + METADATA.len();
+        let fields_start = metadata_start + METADATA.len();
         out.extend_from_slice(METADATA);
         if self.revision != 0 {
             out.extend_from_slice(b"\"resourceVersion\":\"");
             Value::from(self.revision).write_to(out);
             out.push(b'"');
-            if self.bytes.get(inside) != Some(&b'}') {
+            if self.bytes.get(fields_start) != Some(&b'}') {
                 out.push(b',');
             }
         }
-        out.extend_from_slice(&self.bytes[inside..]);
+        out.extend_from_slice(&self.bytes[fields_start..]);
     }
 
     /// The object as `application/json`.
@@ -119,8 +119,8 @@ impl Stored {
     }
 }
 
-fn field(out: &mut Vec<u8>, key: &str, value: &Value, first: &mut bool) {
-    if !std::mem::take(first) {
+fn write_field(out: &mut Vec<u8>, key: &str, value: &Value, is_first: &mut bool) {
+    if !std::mem::take(is_first) {
         out.push(b',');
     }
     write_string(out, key);

@@ -25,9 +25,9 @@ pub struct Feed {
     store: ObjectStore,
     kinds: watch::Receiver<Arc<Registry>>,
     /// The kinds whose objects have all been delivered.
-    known: Arc<Registry>,
+    delivered_kinds: Arc<Registry>,
     /// The revision up to which all changes have been delivered.
-    reached: Revision,
+    delivered_revision: Revision,
     watcher: Option<Watcher>,
     queue: VecDeque<FeedEvent>,
 }
@@ -36,8 +36,8 @@ impl Feed {
     /// Streams the objects of all served kinds, including kinds that are added later.
     pub fn new(store: ObjectStore) -> Feed {
         let kinds = store.kinds().subscribe();
-        let known = kinds.borrow().clone();
-        Feed { store, kinds, known, reached: 0, watcher: None, queue: VecDeque::new() }
+        let delivered_kinds = kinds.borrow().clone();
+        Feed { store, kinds, delivered_kinds, delivered_revision: 0, watcher: None, queue: VecDeque::new() }
     }
 
     /// The next event, or `None` once the store has stopped. Cancel safe.
@@ -54,7 +54,8 @@ impl Feed {
             let next = tokio::select! {
                 next = watcher.next() => next,
                 Ok(()) = self.kinds.changed() => {
-                    if self.list_new_kinds().await.is_none() {
+                    let listed = self.list_new_kinds().await;
+                    if listed.is_none() {
                         self.watcher = None;
                     }
                     continue;
@@ -74,7 +75,7 @@ impl Feed {
 
     async fn relist(&mut self) -> Option<()> {
         let kinds = self.kinds.borrow_and_update().clone();
-        self.known = kinds.clone();
+        self.delivered_kinds = kinds.clone();
         // Read from this member's local state; the watch delivers anything newer.
         let request = RangeRequest { range: keys::range(keys::ROOT), serializable: true, ..Default::default() };
         let existing = match self.store.range(request).await {
@@ -85,8 +86,8 @@ impl Feed {
                 return Some(());
             }
         };
-        let from = WatchRequest { range: keys::range(keys::ROOT), start_revision: existing.revision + 1 };
-        match self.store.watch(from).await {
+        let watch_request = WatchRequest { range: keys::range(keys::ROOT), start_revision: existing.revision + 1 };
+        match self.store.watch(watch_request).await {
             Ok(watcher) => self.watcher = Some(watcher),
             Err(WatchError::Store(skiff_store::WatchError::Stopped)) => return None,
             Err(_) => return Some(()),
@@ -100,7 +101,7 @@ impl Feed {
             }
         }
         self.queue.extend([FeedEvent::Kinds(kinds.summary()), FeedEvent::Reached(existing.revision)]);
-        self.reached = existing.revision;
+        self.delivered_revision = existing.revision;
         Some(())
     }
 
@@ -111,7 +112,7 @@ impl Feed {
         let mut added: Vec<String> = Vec::new();
         for kind in kinds.served().iter().filter(|kind| kind.is_stored() && kind.stored_as.is_none()) {
             let prefix = keys::prefix(kind);
-            if self.known.stored(&kind.group, &kind.plural).is_none() && !added.contains(&prefix) {
+            if self.delivered_kinds.stored(&kind.group, &kind.plural).is_none() && !added.contains(&prefix) {
                 added.push(prefix);
             }
         }
@@ -119,7 +120,7 @@ impl Feed {
         for prefix in added {
             let request = RangeRequest {
                 range: keys::range(&prefix),
-                revision: self.reached,
+                revision: self.delivered_revision,
                 serializable: true,
                 ..Default::default()
             };
@@ -131,8 +132,8 @@ impl Feed {
             }
         }
 
-        self.known = kinds.clone();
-        self.queue.extend([FeedEvent::Kinds(kinds.summary()), FeedEvent::Reached(self.reached)]);
+        self.delivered_kinds = kinds.clone();
+        self.queue.extend([FeedEvent::Kinds(kinds.summary()), FeedEvent::Reached(self.delivered_revision)]);
         Some(())
     }
 
@@ -144,17 +145,17 @@ impl Feed {
             self.queue.push_back(FeedEvent::Object { resource, key, json });
         }
         self.queue.push_back(FeedEvent::Reached(batch.revision));
-        self.reached = batch.revision;
+        self.delivered_revision = batch.revision;
     }
 }
 
 /// The full JSON of an object at a version that a [`Feed`] delivered. Returns `None` if it has since changed or been
 /// deleted, which the feed will deliver.
 pub fn full_object(store: &ObjectStore, resource: &Resource, key: &Key, version: Revision) -> Option<Vec<u8>> {
-    let at = keys::object_of(&resource.group, &resource.plural, &key.namespace, &key.name);
+    let store_key = keys::object_of(&resource.group, &resource.plural, &key.namespace, &key.name);
     let read = |revision| {
-        let found = store.pairs([at.as_bytes()], revision).ok()?.pop()?;
-        (found.mod_revision == version).then(|| Stored::of(&found).to_json())
+        let kv = store.pairs([store_key.as_bytes()], revision).ok()?.pop()?;
+        (kv.mod_revision == version).then(|| Stored::of(&kv).to_json())
     };
     // An old version is only readable at the current revision, and a just-replaced one only at its own.
     read(0).or_else(|| read(version))

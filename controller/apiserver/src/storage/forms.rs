@@ -28,7 +28,7 @@ fn needs_no_conversion(stored: &Stored, kind: &Kind) -> bool {
 
 /// Whether the object is stored in the version of `kind`.
 pub fn is_in_version(stored: &Stored, kind: &Kind) -> bool {
-    stored.api_version().is_none_or(|found| kind.is_version(found))
+    stored.api_version().is_none_or(|version| kind.is_version(version))
 }
 
 /// Applies the current defaults of the object's own version.

@@ -23,7 +23,7 @@ pub fn prefix_of(group: &str, resource: &str) -> String {
 pub fn scope(kind: &Kind, namespace: &str) -> String {
     match namespace {
         "" => prefix(kind),
-        ns => format!("{}{ns}/", prefix(kind)),
+        namespace => format!("{}{namespace}/", prefix(kind)),
     }
 }
 

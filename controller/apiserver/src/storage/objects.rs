@@ -59,8 +59,8 @@ impl EncryptionAtRest {
 
     /// Guards writes with an encryption plan.
     #[must_use]
-    pub fn following(self, following: PlanGuard) -> EncryptionAtRest {
-        EncryptionAtRest { plan: Some(following), ..self }
+    pub fn following(self, guard: PlanGuard) -> EncryptionAtRest {
+        EncryptionAtRest { plan: Some(guard), ..self }
     }
 
     /// Also encrypts the values under another store prefix.
@@ -153,9 +153,9 @@ impl ObjectStore {
     }
 
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let mut found = self.range_sealed(request).await?;
-        open_all(&self.encryption.keys, &mut found)?;
-        Ok(found)
+        let mut response = self.range_sealed(request).await?;
+        decrypt_range(&self.encryption.keys, &mut response)?;
+        Ok(response)
     }
 
     /// Like [`ObjectStore::range`], but without decryption; see [`ObjectStore::decrypt`].
@@ -174,7 +174,7 @@ impl ObjectStore {
 
     /// Whether this server has the current encryption key, and therefore all available keys.
     pub fn has_keys(&self) -> bool {
-        self.encryption.plan.as_ref().is_none_or(|following| following.follows.borrow().is_some())
+        self.encryption.plan.as_ref().is_none_or(|guard| guard.follows.borrow().is_some())
     }
 
     /// Decrypts a value that was read directly from the store.
@@ -195,7 +195,7 @@ impl ObjectStore {
         revision: Revision,
     ) -> Result<Vec<KeyValue>, Error> {
         let mut pairs = self.pairs_sealed(keys, revision)?;
-        open_pairs(&self.encryption.keys, &mut pairs)?;
+        decrypt_pairs(&self.encryption.keys, &mut pairs)?;
         Ok(pairs)
     }
 
@@ -204,19 +204,19 @@ impl ObjectStore {
             Op::Put(put) if self.encryption.covers(&put.key) => Some(display_key(&put.key)),
             _ => None,
         });
-        let mut done = match (encrypted_key, &self.encryption.plan) {
-            (Some(key), Some(following)) => self.txn_by_plan(txn, key, following.clone()).await?,
+        let mut result = match (encrypted_key, &self.encryption.plan) {
+            (Some(key), Some(guard)) => self.txn_by_plan(txn, key, guard.clone()).await?,
             (Some(_), None) => self.submit(self.encrypt_values(txn)?).await?,
             (None, _) => self.submit(txn).await?,
         };
 
-        for response in &mut done.responses {
+        for response in &mut result.responses {
             if let OpResponse::Range(range) = response {
-                open_all(&self.encryption.keys, range)?;
+                decrypt_range(&self.encryption.keys, range)?;
             }
         }
 
-        Ok(done)
+        Ok(result)
     }
 
     pub async fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
@@ -224,28 +224,28 @@ impl ObjectStore {
     }
 
     /// Runs a transaction conditional on the encryption plan. If the plan changed, it re-encrypts and retries.
-    async fn txn_by_plan(&self, txn: Txn, key: String, mut following: PlanGuard) -> Result<TxnResponse, Error> {
+    async fn txn_by_plan(&self, txn: Txn, key: String, mut guard: PlanGuard) -> Result<TxnResponse, Error> {
         let attempts = async {
             loop {
-                let Ok(follows) = following.follows.wait_for(Option::is_some).await.map(|state| *state) else {
+                let Ok(plan_revision) = guard.follows.wait_for(Option::is_some).await.map(|state| *state) else {
                     return Err(Error::Store(skiff_store::Error::Stopped));
                 };
-                let follows = follows.unwrap_or_default();
+                let plan_revision = plan_revision.unwrap_or_default();
 
-                let mut sealed = self.encrypt_values(txn.clone())?;
-                sealed.compare.push(Compare::mod_revision(following.plan, follows));
-                let plan = RangeRequest { range: KeyRange::key(following.plan), ..Default::default() };
-                sealed.failure.push(Op::Range(plan));
-                let mut done = self.submit(sealed).await?;
-                if done.succeeded {
-                    return Ok(done);
+                let mut encrypted = self.encrypt_values(txn.clone())?;
+                encrypted.compare.push(Compare::mod_revision(guard.plan, plan_revision));
+                let plan = RangeRequest { range: KeyRange::key(guard.plan), ..Default::default() };
+                encrypted.failure.push(Op::Range(plan));
+                let mut response = self.submit(encrypted).await?;
+                if response.succeeded {
+                    return Ok(response);
                 }
 
-                let Some(OpResponse::Range(plan)) = done.responses.pop() else { return Ok(done) };
-                if plan.kvs.first().map_or(0, |kv| kv.mod_revision) == follows {
-                    return Ok(done);
+                let Some(OpResponse::Range(plan)) = response.responses.pop() else { return Ok(response) };
+                if plan.kvs.first().map_or(0, |kv| kv.mod_revision) == plan_revision {
+                    return Ok(response);
                 }
-                let Ok(_) = following.follows.wait_for(|now| *now != Some(follows)).await else {
+                let Ok(_) = guard.follows.wait_for(|revision| *revision != Some(plan_revision)).await else {
                     return Err(Error::Store(skiff_store::Error::Stopped));
                 };
             }
@@ -272,11 +272,11 @@ impl ObjectStore {
     }
 }
 
-fn open_all(keys: &Keyring, found: &mut RangeResponse) -> Result<(), Error> {
-    open_pairs(keys, &mut found.kvs)
+fn decrypt_range(keys: &Keyring, response: &mut RangeResponse) -> Result<(), Error> {
+    decrypt_pairs(keys, &mut response.kvs)
 }
 
-fn open_pairs(keys: &Keyring, pairs: &mut [KeyValue]) -> Result<(), Error> {
+fn decrypt_pairs(keys: &Keyring, pairs: &mut [KeyValue]) -> Result<(), Error> {
     pairs.iter_mut().try_for_each(|kv| {
         if let Some(value) = open(keys, kv)? {
             kv.value = value;
@@ -287,33 +287,33 @@ fn open_pairs(keys: &Keyring, pairs: &mut [KeyValue]) -> Result<(), Error> {
 
 /// The plaintext of a value, or `None` if it is not encrypted.
 fn open(keys: &Keyring, kv: &KeyValue) -> Result<Option<Bytes>, Error> {
-    let decrypt = keys.open(&kv.key, &kv.value);
-    Ok(decrypt.map_err(|reason| Error::Sealed { key: display_key(&kv.key), reason })?.map(Bytes::from))
+    let plaintext = keys.open(&kv.key, &kv.value);
+    Ok(plaintext.map_err(|reason| Error::Sealed { key: display_key(&kv.key), reason })?.map(Bytes::from))
 }
 
-fn open_batch(keys: &Keyring, mut batch: WatchBatch) -> Result<WatchBatch, WatchError> {
+fn decrypt_batch(keys: &Keyring, mut batch: WatchBatch) -> Result<WatchBatch, WatchError> {
     for event in &mut batch.events {
-        if let Some(open) = open_event(keys, event).map_err(WatchError::Sealed)? {
-            *event = Arc::new(open);
+        if let Some(decrypted) = decrypt_event(keys, event).map_err(WatchError::Sealed)? {
+            *event = Arc::new(decrypted);
         }
     }
     Ok(batch)
 }
 
 /// The decrypted event, or `None` if nothing in it is encrypted.
-fn open_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
-    let now = open(keys, &event.kv)?;
-    let before = event.prev.as_deref().map(|kv| open(keys, kv)).transpose()?.flatten();
-    if now.is_none() && before.is_none() {
+fn decrypt_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
+    let value_after = open(keys, &event.kv)?;
+    let value_before = event.prev.as_deref().map(|kv| open(keys, kv)).transpose()?.flatten();
+    if value_after.is_none() && value_before.is_none() {
         return Ok(None);
     }
 
-    let with_value = |kv: &Arc<KeyValue>, open: Option<Bytes>| match open {
+    let with_value = |kv: &Arc<KeyValue>, plaintext: Option<Bytes>| match plaintext {
         Some(value) => Arc::new(KeyValue { value, ..KeyValue::clone(kv) }),
         None => kv.clone(),
     };
-    let prev = event.prev.as_ref().map(|kv| with_value(kv, before));
-    Ok(Some(Event::new(event.kind, with_value(&event.kv, now), prev)))
+    let prev = event.prev.as_ref().map(|kv| with_value(kv, value_before));
+    Ok(Some(Event::new(event.kind, with_value(&event.kv, value_after), prev)))
 }
 
 /// Formats a store key for error messages.
@@ -332,12 +332,12 @@ impl Watcher {
     /// The next batch of events. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         let batch = self.watcher.next().await?;
-        open_batch(&self.keys, batch)
+        decrypt_batch(&self.keys, batch)
     }
 
     /// The next events, if they are ready. Never waits.
     pub fn try_next(&mut self) -> Result<Option<WatchBatch>, WatchError> {
-        self.watcher.try_next().map(|batch| open_batch(&self.keys, batch)).transpose()
+        self.watcher.try_next().map(|batch| decrypt_batch(&self.keys, batch)).transpose()
     }
 
     /// The revision that this watch has reached, if no events are pending.

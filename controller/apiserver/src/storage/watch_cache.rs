@@ -55,7 +55,7 @@ struct Inner<I> {
     /// The revision up to which all changes are applied.
     reached: watch::Sender<Revision>,
     /// Wakes the task to apply queued events.
-    nudge: Notify,
+    wake: Notify,
     /// Wakes the task to load what [`Index::outdated`] names.
     reload: Notify,
     /// The number of full lists.
@@ -78,9 +78,9 @@ impl<I: Index> Default for WatchCache<I> {
     fn default() -> Self {
         let snapshot = RwLock::new(Snapshot { index: I::default(), revision: 0 });
         let reached = watch::Sender::new(0);
-        let nudge = Notify::new();
+        let wake = Notify::new();
         let reload = Notify::new();
-        WatchCache { inner: Arc::new(Inner { snapshot, reached, nudge, reload, loads: AtomicU64::new(0) }) }
+        WatchCache { inner: Arc::new(Inner { snapshot, reached, wake, reload, loads: AtomicU64::new(0) }) }
     }
 }
 
@@ -130,14 +130,14 @@ impl<I: Index> WatchCache<I> {
 
     /// Waits until the index has caught up with this store member.
     pub async fn catch_up_local(&self, store: &ObjectStore) -> Result<(), Status> {
-        let wanted = store.revision();
+        let target_revision = store.revision();
         let mut reached = self.inner.reached.subscribe();
-        if *reached.borrow_and_update() >= wanted {
+        if *reached.borrow_and_update() >= target_revision {
             return Ok(());
         }
 
-        self.inner.nudge.notify_one();
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached.wait_for(|revision| *revision >= wanted)).await {
+        self.inner.wake.notify_one();
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached.wait_for(|revision| *revision >= target_revision)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Status::service_unavailable(
                 "this server's cache did not catch up with the store within 10 s; retry, or use another server",
@@ -163,7 +163,7 @@ impl<I: Index> WatchCache<I> {
         loop {
             let batch = tokio::select! {
                 batch = watcher.next() => batch,
-                () = self.inner.nudge.notified() => Ok(WatchBatch::default()),
+                () = self.inner.wake.notified() => Ok(WatchBatch::default()),
                 Ok(()) = kinds.changed(), if I::BY_KIND => {
                     self.inner.reload.notify_one();
                     continue;
@@ -193,19 +193,22 @@ impl<I: Index> WatchCache<I> {
         let request = RangeRequest { range: keys::range(prefix), serializable: true, ..Default::default() };
         let existing = store.store().range(request).await?;
 
-        let from = WatchRequest { range: keys::range(prefix), start_revision: existing.revision + 1 };
-        let watcher =
-            store.store().watch(from).await.map_err(|error| anyhow::anyhow!("watching {prefix}: {error:?}"))?;
+        let watch_request = WatchRequest { range: keys::range(prefix), start_revision: existing.revision + 1 };
+        let watcher = store
+            .store()
+            .watch(watch_request)
+            .await
+            .map_err(|error| anyhow::anyhow!("watching {prefix}: {error:?}"))?;
 
-        let mut fresh = I::default();
-        fresh.set_kinds(&store.kinds().now(), &[]);
+        let mut index = I::default();
+        index.set_kinds(&store.kinds().now(), &[]);
         for kv in &existing.kvs {
-            if let Some(key) = below(prefix, &kv.key) {
-                put(&mut fresh, store, key, kv)?;
+            if let Some(key) = relative_key(prefix, &kv.key) {
+                put(&mut index, store, key, kv)?;
             }
         }
 
-        *self.inner.snapshot.write() = Snapshot { index: fresh, revision: existing.revision };
+        *self.inner.snapshot.write() = Snapshot { index, revision: existing.revision };
         self.inner.reached.send_replace(existing.revision);
         Ok(watcher)
     }
@@ -215,8 +218,8 @@ impl<I: Index> WatchCache<I> {
         let kinds = store.kinds().now();
         let (outdated, revision) = self.with_revision(|index, revision| (index.outdated(&kinds), revision));
         let mut objects = Vec::new();
-        for place in &outdated {
-            let range = keys::range(&format!("{prefix}{place}"));
+        for kind_prefix in &outdated {
+            let range = keys::range(&format!("{prefix}{kind_prefix}"));
             let request = RangeRequest { range, revision, serializable: true, ..Default::default() };
             objects.extend(store.store().range(request).await?.kvs);
         }
@@ -224,7 +227,7 @@ impl<I: Index> WatchCache<I> {
         let mut snapshot = self.inner.snapshot.write();
         snapshot.index.set_kinds(&kinds, &outdated);
         for kv in &objects {
-            if let Some(key) = below(prefix, &kv.key) {
+            if let Some(key) = relative_key(prefix, &kv.key) {
                 put(&mut snapshot.index, store, key, kv)?;
             }
         }
@@ -244,7 +247,7 @@ impl<I: Index> WatchCache<I> {
         {
             let mut snapshot = self.inner.snapshot.write();
             for event in &batch.events {
-                match (below(prefix, &event.kv.key), event.kind) {
+                match (relative_key(prefix, &event.kv.key), event.kind) {
                     (Some(key), EventKind::Put) => put(&mut snapshot.index, store, key, &event.kv)?,
                     (Some(key), EventKind::Delete) => snapshot.index.apply(key, None),
                     (None, _) => {}
@@ -272,6 +275,6 @@ fn put<I: Index>(index: &mut I, store: &ObjectStore, key: &str, kv: &KeyValue) -
     Ok(())
 }
 
-fn below<'k>(prefix: &str, key: &'k [u8]) -> Option<&'k str> {
+fn relative_key<'k>(prefix: &str, key: &'k [u8]) -> Option<&'k str> {
     std::str::from_utf8(key).ok()?.strip_prefix(prefix)
 }

@@ -37,7 +37,7 @@ pub fn start(
     path: &Path,
     rotation: Rotation,
     lines: UnboundedReceiver<Line>,
-    lost: DroppedEvents,
+    dropped_events: DroppedEvents,
 ) -> anyhow::Result<()> {
     let destination = match path.to_str() {
         Some("-") => Destination::Stdout,
@@ -46,28 +46,30 @@ pub fn start(
         ),
     };
     let thread = std::thread::Builder::new().name("audit-log".into());
-    thread.spawn(move || write(lines, destination, &lost)).context("starting the thread that writes the audit log")?;
+    thread
+        .spawn(move || write(lines, destination, &dropped_events))
+        .context("starting the thread that writes the audit log")?;
     Ok(())
 }
 
-fn write(mut lines: UnboundedReceiver<Line>, mut destination: Destination, lost: &DroppedEvents) {
+fn write(mut lines: UnboundedReceiver<Line>, mut destination: Destination, dropped_events: &DroppedEvents) {
     while let Some(first) = lines.blocking_recv() {
         let mut batch = Vec::new();
-        let mut events = 0;
+        let mut event_count = 0;
         let mut next = Some(first);
         while let Some(line) = next {
             batch.extend_from_slice(&line.text);
             batch.push(b'\n');
-            events += 1;
+            event_count += 1;
             next = if batch.len() < BATCH_BYTES { lines.try_recv().ok() } else { None };
         }
 
-        let written = match &mut destination {
+        let result = match &mut destination {
             Destination::Stdout => io::stdout().lock().write_all(&batch),
             Destination::File(log) => log.append(&batch),
         };
-        if let Err(error) = written {
-            lost.add(events, &error.to_string());
+        if let Err(error) = result {
+            dropped_events.add(event_count, &error.to_string());
         }
     }
 }
@@ -100,10 +102,11 @@ impl Log {
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         let PathParts { folder, stem, extension } = split_path(&self.path);
-        let names = (0..).map(|later| now + SignedDuration::from_millis(later));
-        let mut full = names.map(|time| folder.join(format!("{stem}-{}{extension}", time.strftime(STAMP))));
-        if let Some(free) = full.find(|name| !name.exists()) {
-            fs::rename(&self.path, free)?;
+        let timestamps = (0..).map(|offset_ms| now + SignedDuration::from_millis(offset_ms));
+        let mut backup_paths =
+            timestamps.map(|time| folder.join(format!("{stem}-{}{extension}", time.strftime(STAMP))));
+        if let Some(backup_path) = backup_paths.find(|name| !name.exists()) {
+            fs::rename(&self.path, backup_path)?;
         }
 
         self.file = open(&self.path)?;
@@ -140,20 +143,23 @@ fn find_outdated(
     rotation: Rotation,
     now: Timestamp,
 ) -> Vec<String> {
-    let time = |name: &String| {
+    let rotation_time = |name: &String| {
         let stamp = name.strip_prefix(stem)?.strip_prefix('-')?.strip_suffix(extension)?;
-        let at = jiff::civil::DateTime::strptime(STAMP, stamp).ok()?;
-        Some(at.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
+        let datetime = jiff::civil::DateTime::strptime(STAMP, stamp).ok()?;
+        Some(datetime.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
     };
 
-    let mut full: Vec<(Timestamp, String)> = names.into_iter().filter_map(|name| Some((time(&name)?, name))).collect();
-    full.sort();
+    let mut backups: Vec<(Timestamp, String)> =
+        names.into_iter().filter_map(|name| Some((rotation_time(&name)?, name))).collect();
+    backups.sort();
 
-    let oldest = now - SignedDuration::from_hours(24 * i64::from(rotation.days_max));
-    let is_outdated = |(newer, (at, _)): &(usize, (Timestamp, String))| {
-        rotation.backups_max > 0 && *newer >= rotation.backups_max || rotation.days_max > 0 && *at < oldest
+    let cutoff = now - SignedDuration::from_hours(24 * i64::from(rotation.days_max));
+    let is_outdated = |(newer_count, (rotated_at, _)): &(usize, (Timestamp, String))| {
+        let exceeds_count = rotation.backups_max > 0 && *newer_count >= rotation.backups_max;
+        let exceeds_age = rotation.days_max > 0 && *rotated_at < cutoff;
+        exceeds_count || exceeds_age
     };
-    full.into_iter().rev().enumerate().filter(is_outdated).map(|(_, (_, name))| name).collect()
+    backups.into_iter().rev().enumerate().filter(is_outdated).map(|(_, (_, name))| name).collect()
 }
 
 #[cfg(test)]

@@ -81,26 +81,26 @@ impl Policy {
         }
 
         for (index, rule) in self.rules.iter().enumerate() {
-            let at = |field: &str| format!("rules[{index}].{field}");
-            for (number, url) in rule.non_resource_urls.iter().enumerate().filter(|(_, url)| *url != "*") {
-                let at = format!("{}[{number}]", at("nonResourceURLs"));
+            let field_path = |field: &str| format!("rules[{index}].{field}");
+            for (url_index, url) in rule.non_resource_urls.iter().enumerate().filter(|(_, url)| *url != "*") {
+                let url_path = format!("{}[{url_index}]", field_path("nonResourceURLs"));
                 if !url.starts_with('/') {
                     let detail = "non-resource URL rules must begin with a '/' character";
-                    problems.push(FieldError::invalid(&at, url.as_str(), detail));
+                    problems.push(FieldError::invalid(&url_path, url.as_str(), detail));
                 }
                 if url.strip_suffix('*').unwrap_or(url).contains('*') {
                     let detail = "non-resource URL wildcards '*' must be the final character of the rule";
-                    problems.push(FieldError::invalid(&at, url.as_str(), detail));
+                    problems.push(FieldError::invalid(&url_path, url.as_str(), detail));
                 }
             }
             if rule.resources.iter().any(|group| group.resources.is_empty() && !group.resource_names.is_empty()) {
                 let detail = "using resourceNames requires at least one resource";
-                problems.push(FieldError::required(at("resources.resources"), detail));
+                problems.push(FieldError::required(field_path("resources.resources"), detail));
             }
-            let is_of_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
-            if is_of_resources && !rule.non_resource_urls.is_empty() {
+            let is_resource_rule = !rule.resources.is_empty() || !rule.namespaces.is_empty();
+            if is_resource_rule && !rule.non_resource_urls.is_empty() {
                 let detail = "rules cannot apply to both regular resources and non-resource URLs";
-                problems.push(FieldError::forbidden(at("nonResourceURLs"), detail));
+                problems.push(FieldError::forbidden(field_path("nonResourceURLs"), detail));
             }
         }
 
@@ -119,8 +119,8 @@ impl Policy {
     }
 }
 
-fn matches_any(wanted: &[String], found: &str) -> bool {
-    wanted.is_empty() || wanted.iter().any(|entry| entry == found)
+fn matches_any(allowed: &[String], value: &str) -> bool {
+    allowed.is_empty() || allowed.iter().any(|entry| entry == value)
 }
 
 impl Rule {
@@ -137,10 +137,10 @@ impl Rule {
                 && (self.resources.is_empty() || self.resources.iter().any(|group| group.matches(info)));
         }
 
-        let is_path = |url: &String| {
+        let matches_path = |url: &String| {
             url == &info.path || url.strip_suffix('*').is_some_and(|prefix| info.path.starts_with(prefix))
         };
-        self.non_resource_urls.is_empty() || !info.is_resource && self.non_resource_urls.iter().any(is_path)
+        self.non_resource_urls.is_empty() || !info.is_resource && self.non_resource_urls.iter().any(matches_path)
     }
 }
 
@@ -149,17 +149,17 @@ impl GroupResources {
         if self.group != info.group {
             return false;
         }
-        let is_named = |wanted: &String| match wanted.split_once('/') {
-            _ if wanted == "*" => true,
-            None => info.subresource.is_empty() && *wanted == info.resource,
-            Some((resource, sub)) => {
+        let matches_resource = |pattern: &String| match pattern.split_once('/') {
+            _ if pattern == "*" => true,
+            None => info.subresource.is_empty() && *pattern == info.resource,
+            Some((resource, subresource)) => {
                 !info.subresource.is_empty()
                     && (resource == "*" || resource == info.resource)
-                    && (sub == "*" || sub == info.subresource)
+                    && (subresource == "*" || subresource == info.subresource)
             }
         };
         self.resources.is_empty()
-            || matches_any(&self.resource_names, &info.name) && self.resources.iter().any(is_named)
+            || matches_any(&self.resource_names, &info.name) && self.resources.iter().any(matches_resource)
     }
 }
 

@@ -69,8 +69,9 @@ impl Queue {
     pub fn put(&self, text: Bytes) {
         let units = u32::try_from(text.len() / UNIT_BYTES + 1).unwrap_or(u32::MAX);
         match self.capacity.clone().try_acquire_many_owned(units) {
-            Ok(capacity) => {
-                if self.lines.send(Line { text, _permit: capacity }).is_err() {
+            Ok(permit) => {
+                let result = self.lines.send(Line { text, _permit: permit });
+                if result.is_err() {
                     self.lost.add(1, "the backend has stopped");
                 }
             }

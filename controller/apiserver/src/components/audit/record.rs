@@ -94,7 +94,8 @@ impl AuditRecord {
 
     /// Sets the authenticated user. Returns `None` if the policy does not audit the request.
     pub async fn for_user(mut self, user: &UserInfo) -> Option<AuditRecord> {
-        if !self.is_wanted(user) {
+        self.apply_policy(user);
+        if !self.is_audited() {
             return None;
         }
         self.event.user = user.to_value();
@@ -103,9 +104,12 @@ impl AuditRecord {
         Some(self)
     }
 
-    fn is_wanted(&mut self, user: &UserInfo) -> bool {
+    fn apply_policy(&mut self, user: &UserInfo) {
         self.settings = self.audit.evaluate(user, &self.info);
         self.event.level = self.settings.level;
+    }
+
+    fn is_audited(&self) -> bool {
         self.settings.level > Level::None
     }
 
@@ -127,11 +131,11 @@ impl AuditRecord {
     }
 
     pub fn set_decision(&mut self, decision: &Decision) {
-        let (word, reason) = match decision {
+        let (verdict, reason) = match decision {
             Decision::Allow(reason) => ("allow", reason),
             Decision::NoOpinion(reason) | Decision::Deny(reason) => ("forbid", reason),
         };
-        self.annotate("authorization.k8s.io/decision".into(), word.into());
+        self.annotate("authorization.k8s.io/decision".into(), verdict.into());
         self.annotate("authorization.k8s.io/reason".into(), reason.clone());
     }
 
@@ -158,8 +162,10 @@ impl AuditRecord {
             fill(&mut reference.resource_version, "resourceVersion");
         }
         self.event.request_object = captured.object;
-        if let (true, Some(object)) = (self.settings.omits_managed_fields, &mut self.event.request_object) {
-            without_managed_fields(object);
+        if self.settings.omits_managed_fields
+            && let Some(object) = &mut self.event.request_object
+        {
+            remove_managed_fields(object);
         }
     }
 
@@ -174,18 +180,18 @@ impl AuditRecord {
             return self.annotate(TRUNCATED.into(), "true".into());
         }
 
-        let omits = self.settings.omits_managed_fields;
-        let verbatim = std::str::from_utf8(body).ok().filter(|_| !omits);
+        let omits_managed_fields = self.settings.omits_managed_fields;
+        let verbatim = std::str::from_utf8(body).ok().filter(|_| !omits_managed_fields);
         let verbatim = verbatim.and_then(|text| RawValue::from_string(text.trim_end().to_owned()).ok());
         self.event.response_object = verbatim.or_else(|| {
             let mut object = match protobuf::decode(body) {
                 Err(protobuf::DecodeError::Magic) => {
                     skiff_json::from_slice(body).ok().or_else(|| Some(document::yaml(body).ok()?.value))
                 }
-                found => found.ok(),
+                result => result.ok(),
             }?;
-            if omits {
-                without_managed_fields(&mut object);
+            if omits_managed_fields {
+                remove_managed_fields(&mut object);
             }
             RawValue::from_string(object.to_string()).ok()
         });
@@ -194,8 +200,8 @@ impl AuditRecord {
     /// Records a response that is a Status: an error or a successful deletion.
     pub fn status(&mut self, status: &Value) {
         let fields = ["status", "message", "reason", "details", "code"];
-        let found = fields.iter().filter_map(|key| Some((key.to_string(), status.get(*key)?.clone())));
-        let fields: Map = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
+        let entries = fields.iter().filter_map(|key| Some((key.to_string(), status.get(*key)?.clone())));
+        let fields: Map = std::iter::once(("metadata".to_string(), json!({}))).chain(entries).collect();
         self.event.response_status = Some(Value::Object(fields));
         if self.wants_response() {
             self.set_response(status.to_string().as_bytes());
@@ -208,8 +214,11 @@ impl AuditRecord {
         self.event.response_status.get_or_insert_with(|| json!({"metadata": {}}))["code"] = json!(code);
         if self.event.level == Level::None {
             // Authentication failed. Upstream emits a single event, at this stage.
-            if code == 401 && self.is_wanted(&UserInfo::default()) {
-                self.emit(Stage::ResponseStarted);
+            if code == 401 {
+                self.apply_policy(&UserInfo::default());
+                if self.is_audited() {
+                    self.emit(Stage::ResponseStarted);
+                }
             }
             self.settings = AuditSettings::default();
         } else if self.info.verb == "watch" || LONG_RUNNING.contains(&self.info.subresource.as_str()) {
@@ -249,17 +258,17 @@ impl Drop for AuditRecord {
 }
 
 /// Removes managedFields from an object, a list's items or a table's rows.
-fn without_managed_fields(object: &mut Value) {
+fn remove_managed_fields(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.shift_remove("managedFields");
     }
     for key in ["items", "rows"] {
         for item in object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
             match key {
-                "items" => without_managed_fields(item),
+                "items" => remove_managed_fields(item),
                 _ => {
                     if let Some(object) = item.get_mut("object") {
-                        without_managed_fields(object);
+                        remove_managed_fields(object);
                     }
                 }
             }
@@ -275,7 +284,7 @@ mod tests {
     fn strips_managed_fields_from_lists_and_tables() {
         let one = |more: Value| json!({"metadata": {"name": "a", "managedFields": [1]}, "spec": more});
         let check = |mut object: Value| {
-            without_managed_fields(&mut object);
+            remove_managed_fields(&mut object);
             assert!(!object.to_string().contains("managedFields"), "{object}");
             assert!(object.to_string().contains("\"name\":\"a\""), "{object}");
         };

@@ -28,7 +28,7 @@ pub struct Audit(Arc<Sink>);
 struct Sink {
     policy: Policy,
     log: Option<Queue>,
-    hook: Option<Queue>,
+    webhook: Option<Queue>,
     events: AtomicU64,
 }
 
@@ -56,8 +56,8 @@ impl Audit {
             anyhow::Ok((Delivery { endpoint, lines, lost: queue.lost().clone() }, queue))
         });
 
-        let (delivery, hook) = webhook.transpose()?.unzip();
-        let sink = Sink { policy, log: log.transpose()?, hook, events: AtomicU64::new(0) };
+        let (delivery, webhook) = webhook.transpose()?.unzip();
+        let sink = Sink { policy, log: log.transpose()?, webhook, events: AtomicU64::new(0) };
         Ok((Audit(Arc::new(sink)), delivery))
     }
 
@@ -84,19 +84,19 @@ impl Audit {
         }
 
         let text = Bytes::from(text);
-        for queue in [&self.0.log, &self.0.hook].into_iter().flatten() {
+        for queue in [&self.0.log, &self.0.webhook].into_iter().flatten() {
             queue.put(text.clone());
         }
     }
 
     /// Audit metrics with upstream's names, in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        let lost = [&self.0.log, &self.0.hook].into_iter().flatten().map(|queue| queue.lost());
-        let lost = lost.map(|lost| (labels(&[("plugin", lost.backend())]), lost.count() as f64));
+        let counters = [&self.0.log, &self.0.webhook].into_iter().flatten().map(|queue| queue.lost());
+        let samples = counters.map(|counter| (labels(&[("plugin", counter.backend())]), counter.count() as f64));
         metrics::single(
             "apiserver_audit_event_total",
             "Audit events generated.",
             self.0.events.load(Ordering::Relaxed) as f64,
-        ) + &metrics::family("apiserver_audit_error_total", "Audit events that were lost.", lost)
+        ) + &metrics::family("apiserver_audit_error_total", "Audit events that were lost.", samples)
     }
 }

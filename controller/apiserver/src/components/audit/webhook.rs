@@ -12,7 +12,7 @@ const EVENTS_MAX: usize = 400;
 const BYTES_MAX: usize = 8 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Timeout of one webhook request.
-const SECONDS_MAX: u64 = 30;
+const TIMEOUT_SECONDS: u64 = 30;
 /// Backoff between retries. After the last one, the batch is dropped.
 const RETRY_DELAYS: [Duration; 4] =
     [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(15)];
@@ -29,9 +29,9 @@ impl Delivery {
     /// Sends batches until the queue closes.
     pub async fn run(mut self, dialer: Dialer) -> TaskResult {
         while let Some(first) = self.lines.recv().await {
-            let batch = gather(&mut self.lines, first).await;
-            let body = list(&batch).into();
-            let request = WebhookRequest { body, timeout_seconds: SECONDS_MAX, response_bytes_max: 1 << 20 };
+            let batch = collect_batch(&mut self.lines, first).await;
+            let body = encode_event_list(&batch).into();
+            let request = WebhookRequest { body, timeout_seconds: TIMEOUT_SECONDS, response_bytes_max: 1 << 20 };
 
             let mut delays = RETRY_DELAYS.iter();
             while let Err(error) = dialer.post(&self.endpoint.now(), &request).await {
@@ -51,12 +51,12 @@ impl Delivery {
     }
 }
 
-async fn gather(lines: &mut UnboundedReceiver<Line>, first: Line) -> Vec<Line> {
-    let until = Instant::now() + WAIT_MAX;
+async fn collect_batch(lines: &mut UnboundedReceiver<Line>, first: Line) -> Vec<Line> {
+    let deadline = Instant::now() + WAIT_MAX;
     let mut bytes = first.text.len();
     let mut batch = vec![first];
     while batch.len() < EVENTS_MAX && bytes < BYTES_MAX {
-        let Ok(Some(line)) = tokio::time::timeout_at(until, lines.recv()).await else { break };
+        let Ok(Some(line)) = tokio::time::timeout_at(deadline, lines.recv()).await else { break };
         bytes += line.text.len();
         batch.push(line);
     }
@@ -64,14 +64,14 @@ async fn gather(lines: &mut UnboundedReceiver<Line>, first: Line) -> Vec<Line> {
 }
 
 /// Builds an EventList from encoded events.
-fn list(batch: &[Line]) -> Vec<u8> {
-    let mut out = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
+fn encode_event_list(batch: &[Line]) -> Vec<u8> {
+    let mut body = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
     for (index, line) in batch.iter().enumerate() {
         if index > 0 {
-            out.push(b',');
+            body.push(b',');
         }
-        out.extend_from_slice(&line.text);
+        body.extend_from_slice(&line.text);
     }
-    out.extend_from_slice(b"]}");
-    out
+    body.extend_from_slice(b"]}");
+    body
 }

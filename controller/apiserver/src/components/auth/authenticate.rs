@@ -38,10 +38,10 @@ impl Authenticator {
     ) -> anyhow::Result<Authenticator> {
         let config = &context.config;
         let token_file = config.token_file.as_deref().map(TokenFile::load).transpose()?.unwrap_or_default();
-        let trusted = IssuerSettings::load(config, options)?;
+        let issuer_settings = IssuerSettings::load(config, options)?;
         let token_webhook = TokenWebhook::load(options)?;
         let issuers = Issuers::default();
-        issuers.activate(config, options, trusted, &context.tasks().with(()));
+        issuers.activate(config, options, issuer_settings, &context.tasks().with(()));
         Ok(Authenticator { context, dialer, token_file, issuers, token_webhook })
     }
 }
@@ -64,7 +64,7 @@ pub async fn authenticate(
         return Ok(user.clone());
     }
 
-    match bearer(headers) {
+    match bearer_token(headers) {
         Some(token) => {
             let (user, audiences) = user_of_token(auth, &token).await?.ok_or_else(Status::unauthorized)?;
             // Reject a token for another audience, even if its signature is valid.
@@ -80,7 +80,7 @@ pub async fn authenticate(
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Option<String> {
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
     if let Some(value) = headers.get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok()) {
         let (scheme, token) = value.trim().split_once(' ')?;
         return (scheme.eq_ignore_ascii_case("bearer") && !token.trim().is_empty()).then(|| token.trim().to_string());
@@ -141,43 +141,45 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
             return Ok(None);
         }
     };
-    let private = |path: &[&str]| {
-        let mut full = vec!["kubernetes.io"];
-        full.extend(path);
-        meta::str_at(&claims, &full).to_string()
+    let private_claim = |path: &[&str]| {
+        let mut full_path = vec!["kubernetes.io"];
+        full_path.extend(path);
+        meta::str_at(&claims, &full_path).to_string()
     };
-    let namespace = private(&["namespace"]);
-    let name = private(&["serviceaccount", "name"]);
-    let uid = private(&["serviceaccount", "uid"]);
+    let namespace = private_claim(&["namespace"]);
+    let name = private_claim(&["serviceaccount", "name"]);
+    let uid = private_claim(&["serviceaccount", "uid"]);
     if namespace.is_empty() || name.is_empty() {
         return Ok(None);
     }
-    let account = keys::object_of("", "serviceaccounts", &namespace, &name);
-    if !exists_with_uid(auth, &account, &uid).await? {
+    let account_key = keys::object_of("", "serviceaccounts", &namespace, &name);
+    if !exists_with_uid(auth, &account_key, &uid).await? {
         return Ok(None);
     }
 
     // Only the first is binding: a pod's token names its node for information.
     let bindings = [("pod", "pods", &*namespace), ("secret", "secrets", &*namespace), ("node", "nodes", "")];
-    if let Some((claim, resource, scope)) = bindings.iter().find(|(claim, ..)| !private(&[claim, "name"]).is_empty()) {
-        let key = keys::object_of("", resource, scope, &private(&[claim, "name"]));
-        if !exists_with_uid(auth, &key, &private(&[claim, "uid"])).await? {
+    if let Some((claim, resource, scope)) =
+        bindings.iter().find(|(claim, ..)| !private_claim(&[claim, "name"]).is_empty())
+    {
+        let key = keys::object_of("", resource, scope, &private_claim(&[claim, "name"]));
+        if !exists_with_uid(auth, &key, &private_claim(&[claim, "uid"])).await? {
             return Ok(None);
         }
     }
 
     let mut user = UserInfo::service_account(&namespace, &name, &uid);
-    let mut extra = |key: &str, value: String| {
+    let mut add_extra = |key: &str, value: String| {
         if !value.is_empty() {
             user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
         }
     };
     let id = meta::str_at(&claims, &["jti"]);
-    extra("credential-id", if id.is_empty() { String::new() } else { format!("JTI={id}") });
-    extra("pod-name", private(&["pod", "name"]));
-    extra("pod-uid", private(&["pod", "uid"]));
-    extra("node-name", private(&["node", "name"]));
-    extra("node-uid", private(&["node", "uid"]));
+    add_extra("credential-id", if id.is_empty() { String::new() } else { format!("JTI={id}") });
+    add_extra("pod-name", private_claim(&["pod", "name"]));
+    add_extra("pod-uid", private_claim(&["pod", "uid"]));
+    add_extra("node-name", private_claim(&["node", "name"]));
+    add_extra("node-uid", private_claim(&["node", "uid"]));
     let audiences = match claims.get("aud") {
         Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).map(String::from).collect(),
         Some(Value::String(audience)) => vec![audience.clone()],
@@ -189,8 +191,8 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
 async fn exists_with_uid(auth: &Authenticator, key: &str, uid: &str) -> Result<bool, Status> {
     // The local replica may lack a new object, or still have its predecessor.
     for consistency in [Consistency::Local, Consistency::Linearizable] {
-        let found = auth.context.read_key(key, consistency).await?.map(|found| found.decode());
-        if let Some(object) = found.filter(|object| meta::uid(object) == uid) {
+        let current = auth.context.read_key(key, consistency).await?.map(|stored| stored.decode());
+        if let Some(object) = current.filter(|object| meta::uid(object) == uid) {
             return Ok(!is_past_deletion(&object, auth.context.now()));
         }
     }
@@ -199,7 +201,8 @@ async fn exists_with_uid(auth: &Authenticator, key: &str, uid: &str) -> Result<b
 
 /// A finalizer or a lost node can keep a deleted object indefinitely, but not its tokens.
 fn is_past_deletion(object: &Value, now: Timestamp) -> bool {
-    meta::deletion_timestamp(object).is_some_and(|at| meta::seconds_after(at, DELETION_LEEWAY_SECONDS) < now)
+    meta::deletion_timestamp(object)
+        .is_some_and(|deleted_at| meta::seconds_after(deleted_at, DELETION_LEEWAY_SECONDS) < now)
 }
 
 /// Bootstrap tokens of the form `abcdef.0123456789abcdef`, stored in `kube-system` Secrets until they expire.
@@ -213,8 +216,8 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
     }
 
     let key = keys::object_of("", "secrets", "kube-system", &format!("bootstrap-token-{id}"));
-    let Some(found) = auth.context.read_key(&key, Consistency::Linearizable).await? else { return Ok(None) };
-    let object = found.decode();
+    let Some(stored) = auth.context.read_key(&key, Consistency::Linearizable).await? else { return Ok(None) };
+    let object = stored.decode();
     let data = |name: &str| {
         let encoded = meta::str_at(&object, &["data", name]);
         let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
@@ -254,7 +257,7 @@ fn is_expired(secret: &Value, now: Timestamp) -> bool {
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
     match text.as_deref() {
         Some("") => false,
-        Some(text) => text.parse::<Timestamp>().map_or(true, |until| until <= now),
+        Some(text) => text.parse::<Timestamp>().map_or(true, |expires_at| expires_at <= now),
         None => true,
     }
 }

@@ -83,7 +83,7 @@ pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attri
         match decision {
             Decision::NoOpinion(reason) if reason.is_empty() => {}
             Decision::NoOpinion(reason) => reasons.push(reason),
-            decided => return Ok(decided),
+            decision => return Ok(decision),
         }
     }
 

@@ -24,25 +24,25 @@ pub struct Impersonation {
 impl ImpersonationTarget {
     /// An unreadable header is an error. Ignoring it would run the request as the more privileged sender.
     fn read(headers: &HeaderMap) -> Result<ImpersonationTarget, Status> {
-        let text = |name: &str, value: &HeaderValue| {
+        let decode_value = |name: &str, value: &HeaderValue| {
             let text = std::str::from_utf8(value.as_bytes()).map(String::from);
             text.map_err(|_| Status::bad_request(format!("the header {name} is not valid UTF-8")))
         };
-        let texts = |name: &str| -> Result<Vec<String>, Status> {
-            headers.get_all(name).iter().map(|value| text(name, value)).collect()
+        let all_values = |name: &str| -> Result<Vec<String>, Status> {
+            headers.get_all(name).iter().map(|value| decode_value(name, value)).collect()
         };
-        let first = |name: &str| Ok::<_, Status>(texts(name)?.into_iter().next().unwrap_or_default());
+        let first_value = |name: &str| Ok::<_, Status>(all_values(name)?.into_iter().next().unwrap_or_default());
 
         let mut extra = BTreeMap::<String, Vec<String>>::new();
         for (key, value) in headers {
             if let Some(field) = key.as_str().strip_prefix("impersonate-extra-") {
-                extra.entry(percent_decode(field)).or_default().push(text(key.as_str(), value)?);
+                extra.entry(percent_decode(field)).or_default().push(decode_value(key.as_str(), value)?);
             }
         }
 
-        let name = first("impersonate-user")?;
-        let uid = first("impersonate-uid")?;
-        Ok(ImpersonationTarget { name, uid, groups: texts("impersonate-group")?, extra })
+        let name = first_value("impersonate-user")?;
+        let uid = first_value("impersonate-uid")?;
+        Ok(ImpersonationTarget { name, uid, groups: all_values("impersonate-group")?, extra })
     }
 }
 
@@ -59,16 +59,16 @@ pub async fn impersonate(
         if uid.is_empty() && groups.is_empty() && extra.is_empty() {
             return Ok(None);
         }
-        let list = groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(", ");
+        let names = groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(", ");
         return Err(Status::bad_request(format!(
-            "requested &user.DefaultInfo{{Name:\"\", UID:{uid:?}, Groups:[]string{{{list}}}, Extra:map[string][]string(nil)}} without \
+            "requested &user.DefaultInfo{{Name:\"\", UID:{uid:?}, Groups:[]string{{{names}}}, Extra:map[string][]string(nil)}} without \
              impersonating a user name"
         )));
     }
 
     let mut first_error = None;
     for mode in chain.last_modes.order(&user.name).into_iter().filter(|mode| mode.applies_to(user, &target)) {
-        match allow(chain, user, mode.requirements(&target, request)).await {
+        match check_requirements(chain, user, mode.requirements(&target, request)).await {
             Ok(()) => {
                 chain.last_modes.record(&user.name, mode);
                 return Ok(Some(Impersonation { user: mode.user(target), constraint: mode.constraint() }));
@@ -83,10 +83,14 @@ pub async fn impersonate(
 }
 
 /// Checks that the user meets all requirements, and returns the first failure.
-async fn allow(chain: &AuthorizerChain, user: &UserInfo, requirements: Vec<Requirement>) -> Result<(), Status> {
+async fn check_requirements(
+    chain: &AuthorizerChain,
+    user: &UserInfo,
+    requirements: Vec<Requirement>,
+) -> Result<(), Status> {
     for requirement in requirements {
         match requirement {
-            Requirement::Permission(right) => authorize::require(chain, user, &right).await?,
+            Requirement::Permission(attributes) => authorize::require(chain, user, &attributes).await?,
             Requirement::Forbidden(attributes, reason) => {
                 authorize::enforce(Decision::Deny(reason), user, &attributes)?
             }

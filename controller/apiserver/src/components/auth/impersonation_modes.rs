@@ -55,8 +55,8 @@ fn node(user: &str) -> Option<&str> {
 /// The namespace and name in a service account's user name.
 fn account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    let is_one = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
-    is_one.then_some((namespace, name))
+    let is_valid = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
+    is_valid.then_some((namespace, name))
 }
 
 impl Mode {
@@ -115,15 +115,18 @@ impl Mode {
             requirements.push(Requirement::Permission(self.permission(GROUP, "uids", "", &target.uid)));
         }
 
-        let group = |name: &str| self.permission(self.group(), "groups", "", name);
-        requirements
-            .extend(self.forbidden_group(target).map(|(name, reason)| Requirement::Forbidden(group(name), reason)));
-        requirements.extend(target.groups.iter().map(|name| Requirement::Permission(group(name))));
+        let group_permission = |name: &str| self.permission(self.group(), "groups", "", name);
+        requirements.extend(
+            self.forbidden_group(target).map(|(name, reason)| Requirement::Forbidden(group_permission(name), reason)),
+        );
+        requirements.extend(target.groups.iter().map(|name| Requirement::Permission(group_permission(name))));
 
-        let extra = |key: &str, value: &str| self.permission(GROUP, "userextras", key, value);
-        requirements.extend(self.forbidden_extra(target).map(|reason| Requirement::Forbidden(extra("", ""), reason)));
+        let extra_permission = |key: &str, value: &str| self.permission(GROUP, "userextras", key, value);
+        requirements.extend(
+            self.forbidden_extra(target).map(|reason| Requirement::Forbidden(extra_permission("", ""), reason)),
+        );
         for (key, values) in &target.extra {
-            requirements.extend(values.iter().map(|value| Requirement::Permission(extra(key, value))));
+            requirements.extend(values.iter().map(|value| Requirement::Permission(extra_permission(key, value))));
         }
         requirements
     }
@@ -161,9 +164,9 @@ impl Mode {
     /// The first group that a constrained mode forbids, with the reason.
     fn forbidden_group(self, target: &ImpersonationTarget) -> Option<(&str, String)> {
         let is_forbidden = |name: &&String| name.is_empty() || *name == MASTERS;
-        let found = target.groups.iter().find(is_forbidden).filter(|_| self != Mode::Unconstrained)?;
-        let description = if found.is_empty() { "the empty string group" } else { "the system:masters group" };
-        Some((found, format!("impersonating {description} is not allowed")))
+        let group = target.groups.iter().find(is_forbidden).filter(|_| self != Mode::Unconstrained)?;
+        let description = if group.is_empty() { "the empty string group" } else { "the system:masters group" };
+        Some((group, format!("impersonating {description} is not allowed")))
     }
 
     /// The reason why a constrained mode forbids the extra fields, if any.
@@ -185,8 +188,8 @@ impl Mode {
             }
         };
 
-        let found = target.extra.iter().find_map(problem_of).filter(|_| self != Mode::Unconstrained)?;
-        Some(format!("impersonating {found}"))
+        let problem = target.extra.iter().find_map(problem_of).filter(|_| self != Mode::Unconstrained)?;
+        Some(format!("impersonating {problem}"))
     }
 
     /// Builds the impersonated user, adding the implied groups of nodes and service accounts.
@@ -200,9 +203,9 @@ impl Mode {
         }
 
         let mut user = UserInfo { name, uid, groups, extra };
-        let implied = if user.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
-        if !user.is_in(implied) && !user.is_in(UNAUTHENTICATED) {
-            user.groups.push(implied.into());
+        let implied_group = if user.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
+        if !user.is_in(implied_group) && !user.is_in(UNAUTHENTICATED) {
+            user.groups.push(implied_group.into());
         }
 
         user
@@ -217,8 +220,8 @@ pub struct LastModes(Mutex<HashMap<String, Mode>>);
 impl LastModes {
     /// All modes, in the order in which they are tried for a user.
     pub fn order(&self, user: &str) -> Vec<Mode> {
-        let last = self.0.lock().get(user).copied();
-        last.into_iter().chain(Mode::ALL.into_iter().filter(|mode| Some(*mode) != last)).collect()
+        let last_mode = self.0.lock().get(user).copied();
+        last_mode.into_iter().chain(Mode::ALL.into_iter().filter(|mode| Some(*mode) != last_mode)).collect()
     }
 
     pub fn record(&self, user: &str, mode: Mode) {

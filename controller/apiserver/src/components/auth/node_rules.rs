@@ -63,9 +63,9 @@ pub async fn decide(
 /// Whether a pod on the node uses the PVC that is bound to this volume. The binding must be mutual.
 async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: &str) -> Result<bool, Status> {
     let read = async |resource: &str, namespace: &str, name: &str| {
-        let found =
+        let stored =
             context.read_key(&keys::object_of("", resource, namespace, name), Consistency::Linearizable).await?;
-        Ok::<Value, Status>(found.map(|stored| stored.decode()).unwrap_or_default())
+        Ok::<Value, Status>(stored.map(|stored| stored.decode()).unwrap_or_default())
     };
 
     let volume = read("persistentvolumes", "", name).await?;
@@ -76,8 +76,8 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
         return Ok(false);
     }
 
-    let bound = read("persistentvolumeclaims", &namespace, &claim).await?;
-    Ok(meta::str_at(&bound, &["spec", "volumeName"]) == name)
+    let bound_claim = read("persistentvolumeclaims", &namespace, &claim).await?;
+    Ok(meta::str_at(&bound_claim, &["spec", "volumeName"]) == name)
 }
 
 fn rule(node: &str, attributes: &Attributes) -> Rule {
@@ -86,22 +86,22 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
     }
 
     let verb = attributes.verb.as_str();
-    let sub = attributes.subresource.as_str();
+    let subresource = attributes.subresource.as_str();
     let is_read = matches!(verb, "get" | "list" | "watch");
     let is_write = matches!(verb, "update" | "patch");
 
-    match (attributes.group.as_str(), attributes.resource.as_str(), sub) {
+    match (attributes.group.as_str(), attributes.resource.as_str(), subresource) {
         ("", "secrets", _) => read_only(is_read, attributes, "secrets"),
         ("", "configmaps", _) => read_only(is_read, attributes, "configmaps"),
         ("", "persistentvolumeclaims", "status") if is_write => Rule::IfUsed("persistentvolumeclaims"),
-        ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
-        ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
-        ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
+        ("", "persistentvolumeclaims", _) => get_only(verb, subresource, "persistentvolumeclaims"),
+        ("", "persistentvolumes", _) => get_only(verb, subresource, "persistentvolumes"),
+        ("resource.k8s.io", "resourceclaims", _) => get_only(verb, subresource, "resourceclaims"),
         // Drivers publish devices. A node only deletes its own slices, after their driver has gone.
         ("resource.k8s.io", "resourceslices", "") => {
             allow_if(verb == "deletecollection" && attributes.fields.required("spec.nodeName") == Some(node))
         }
-        ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
+        ("", "serviceaccounts", "") => get_only(verb, subresource, "serviceaccounts"),
         ("", "serviceaccounts", "token") => {
             if verb == "create" && !attributes.name.is_empty() {
                 Rule::IfUsed("serviceaccounts")
@@ -110,7 +110,7 @@ fn rule(node: &str, attributes: &Attributes) -> Rule {
             }
         }
         ("coordination.k8s.io", "leases", _) => lease(node, attributes),
-        ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
+        ("storage.k8s.io", "volumeattachments", _) => get_only(verb, subresource, "volumeattachments"),
         ("storage.k8s.io", "csinodes", "") => csi_node(node, attributes),
         ("", "nodes", "") if is_read => own_node(node, &attributes.name),
         ("", "nodes", "") => allow_if(verb == "create" || is_write),
@@ -145,12 +145,12 @@ fn deny(reason: &str) -> Rule {
 }
 
 /// Allows, or denies without a reason.
-fn allow_if(allowed: bool) -> Rule {
-    if allowed { Rule::Allow } else { deny("") }
+fn allow_if(is_allowed: bool) -> Rule {
+    if is_allowed { Rule::Allow } else { deny("") }
 }
 
-fn read_only(read: bool, attributes: &Attributes, resource: &'static str) -> Rule {
-    match (read, attributes.subresource.as_str(), attributes.namespace.as_str()) {
+fn read_only(is_read: bool, attributes: &Attributes, resource: &'static str) -> Rule {
+    match (is_read, attributes.subresource.as_str(), attributes.namespace.as_str()) {
         (false, ..) => deny("can only read resources of this type"),
         (true, "", "") => deny("can only read namespaced object of this type"),
         (true, "", _) => Rule::IfUsed(resource),
@@ -193,8 +193,8 @@ fn own_node(node: &str, name: &str) -> Rule {
     }
 }
 
-fn get_only(verb: &str, sub: &str, resource: &'static str) -> Rule {
-    match (verb, sub) {
+fn get_only(verb: &str, subresource: &str, resource: &'static str) -> Rule {
+    match (verb, subresource) {
         ("get", "") => Rule::IfUsed(resource),
         ("get", _) => Rule::Deny("cannot get subresource".into()),
         _ => Rule::Deny("can only get individual resources of this type".into()),

@@ -15,8 +15,8 @@ const NODE_SECRET_REFS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef
 /// Whether the attachment belongs to the node. False if it does not exist yet.
 pub async fn has_attachment(context: &Context, node: &str, name: &str) -> Result<bool, Status> {
     let key = keys::object_of("storage.k8s.io", "volumeattachments", "", name);
-    let found = context.read_key(&key, Consistency::Linearizable).await?;
-    Ok(found.is_some_and(|found| meta::str_at(&found.decode(), &["spec", "nodeName"]) == node))
+    let stored = context.read_key(&key, Consistency::Linearizable).await?;
+    Ok(stored.is_some_and(|stored| meta::str_at(&stored.decode(), &["spec", "nodeName"]) == node))
 }
 
 /// Whether one of the node's volumes references the Secret. Local reads suffice, because the preceding pod check has
@@ -28,10 +28,10 @@ pub async fn has_secret(
     namespace: &str,
     name: &str,
 ) -> Result<bool, Status> {
-    let is_it = |reference: &Value| reference["namespace"] == namespace && reference["name"] == name;
-    for (within, claim) in pods.claims(node) {
-        let source = source_of(context, &within, &claim).await?;
-        if NODE_SECRET_REFS.iter().any(|field| is_it(&source[field])) {
+    let refers_to_secret = |reference: &Value| reference["namespace"] == namespace && reference["name"] == name;
+    for (claim_namespace, claim) in pods.claims(node) {
+        let source = source_of(context, &claim_namespace, &claim).await?;
+        if NODE_SECRET_REFS.iter().any(|field| refers_to_secret(&source[field])) {
             return Ok(true);
         }
     }
@@ -48,15 +48,15 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
         }
     }
 
-    let mut references = Vec::new();
+    let mut audiences = Vec::new();
     for source in sources {
         let Some(name) = source["driver"].as_str() else { continue };
         let driver = read(context, "storage.k8s.io", "csidrivers", "", name).await?;
         let requests = meta::list_at(&driver, &["spec", "tokenRequests"]);
-        references.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
+        audiences.extend(requests.iter().map(|request| meta::str_at(request, &["audience"]).to_owned()));
     }
 
-    Ok(references)
+    Ok(audiences)
 }
 
 /// The `csi` source of the volume that is mutually bound to a PVC.
@@ -68,6 +68,6 @@ async fn source_of(context: &Context, namespace: &str, claim: &str) -> Result<Va
 }
 
 async fn read(context: &Context, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Value, Status> {
-    let found = context.read_key(&keys::object_of(group, resource, namespace, name), Consistency::Local).await?;
-    Ok(found.map(|found| found.decode()).unwrap_or_default())
+    let stored = context.read_key(&keys::object_of(group, resource, namespace, name), Consistency::Local).await?;
+    Ok(stored.map(|stored| stored.decode()).unwrap_or_default())
 }

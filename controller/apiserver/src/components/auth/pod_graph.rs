@@ -50,23 +50,23 @@ pub struct PodGraph {
 impl PodGraph {
     pub fn uses(&self, node: &str, resource: &'static str, namespace: &str, name: &str) -> bool {
         let object = (resource, namespace.to_string(), name.to_string());
-        self.nodes.get(node).is_some_and(|used| used.contains_key(&object))
+        self.nodes.get(node).is_some_and(|ref_counts| ref_counts.contains_key(&object))
     }
 
-    fn forget(&mut self, key: &str) {
+    fn remove_pod(&mut self, key: &str) {
         let Some(BoundPod { node, uses, .. }) = self.pods.remove(key) else { return };
-        let Some(used) = self.nodes.get_mut(&node) else { return };
+        let Some(ref_counts) = self.nodes.get_mut(&node) else { return };
 
         for object in &uses {
-            if let Some(count) = used.get_mut(object) {
+            if let Some(count) = ref_counts.get_mut(object) {
                 *count = count.saturating_sub(1);
                 if *count == 0 {
-                    used.remove(object);
+                    ref_counts.remove(object);
                 }
             }
         }
 
-        if used.is_empty() {
+        if ref_counts.is_empty() {
             self.nodes.remove(&node);
         }
     }
@@ -82,7 +82,7 @@ impl Index for PodGraph {
         }
 
         let node = pod.as_ref().map(|pod| meta::str_at(pod, &["spec", "nodeName"]).to_string()).unwrap_or_default();
-        self.forget(key);
+        self.remove_pod(key);
         let Some(pod) = pod else { return };
         let Some((namespace, _)) = key.split_once('/') else { return };
         if node.is_empty() {
@@ -90,9 +90,9 @@ impl Index for PodGraph {
         }
 
         let uses: Box<[Object]> = used_by(namespace, &pod).into();
-        let used = self.nodes.entry(node.clone()).or_default();
+        let ref_counts = self.nodes.entry(node.clone()).or_default();
         for object in &uses {
-            *used.entry(object.clone()).or_default() += 1;
+            *ref_counts.entry(object.clone()).or_default() += 1;
         }
 
         let uid = meta::uid(&pod).to_owned();
@@ -104,12 +104,12 @@ impl Index for PodGraph {
 /// The pod and all objects that it references.
 pub fn used_by(namespace: &str, pod: &Value) -> Vec<Object> {
     let pod_reference = ("pods", namespace.to_string(), meta::name(pod).to_string());
-    let named = match meta::annotation(pod, MIRROR) {
+    let references = match meta::annotation(pod, MIRROR) {
         Some(_) => Default::default(),
         None => reads::of_pod(pod),
     };
-    let named = named.into_iter().map(|(resource, name)| (resource, namespace.to_string(), name));
-    std::iter::once(pod_reference).chain(named).collect()
+    let references = references.into_iter().map(|(resource, name)| (resource, namespace.to_string(), name));
+    std::iter::once(pod_reference).chain(references).collect()
 }
 
 /// The graph, updated by a store watch.
@@ -128,8 +128,8 @@ impl PodGraphCache {
     /// Namespace and name of the PVCs that the node's pods use.
     pub fn claims(&self, node: &str) -> Vec<(String, String)> {
         self.0.with(|graph| {
-            let used = graph.nodes.get(node).into_iter().flat_map(HashMap::keys);
-            let claims = used.filter(|(resource, ..)| *resource == "persistentvolumeclaims");
+            let ref_counts = graph.nodes.get(node).into_iter().flat_map(HashMap::keys);
+            let claims = ref_counts.filter(|(resource, ..)| *resource == "persistentvolumeclaims");
             claims.map(|(_, namespace, name)| (namespace.clone(), name.clone())).collect()
         })
     }

@@ -34,7 +34,7 @@ impl Attributes {
     pub fn combined_resource(&self) -> String {
         match self.subresource.as_str() {
             "" => self.resource.clone(),
-            sub => format!("{}/{sub}", self.resource),
+            subresource => format!("{}/{subresource}", self.resource),
         }
     }
 
@@ -45,7 +45,7 @@ impl Attributes {
             None => {
                 let scope = match self.namespace.as_str() {
                     "" => "at the cluster scope".to_string(),
-                    ns => format!("in the namespace {ns:?}"),
+                    namespace => format!("in the namespace {namespace:?}"),
                 };
                 let resource = self.combined_resource();
                 let action = format!("{} resource {resource:?} in API group {:?} {scope}", self.verb, self.group);
@@ -81,8 +81,8 @@ fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
             return true;
         }
         match rule.split_once('/') {
-            Some(("*", sub)) => !subresource.is_empty() && sub == subresource,
-            Some((res, sub)) => res == resource && sub == subresource,
+            Some(("*", rule_subresource)) => !subresource.is_empty() && rule_subresource == subresource,
+            Some((rule_resource, rule_subresource)) => rule_resource == resource && rule_subresource == subresource,
             None => subresource.is_empty() && rule == resource,
         }
     })
@@ -116,27 +116,28 @@ impl Rule {
 
     /// One verb on one resource (or path) each.
     fn break_down(&self) -> Vec<Rule> {
-        let mut out = Vec::new();
+        let mut permissions = Vec::new();
         for verb in &self.verbs {
             for group in &self.api_groups {
                 for resource in &self.resources {
-                    let atom = Rule {
+                    let permission = Rule {
                         verbs: vec![verb.clone()],
                         api_groups: vec![group.clone()],
                         resources: vec![resource.clone()],
                         ..Default::default()
                     };
                     if self.resource_names.is_empty() {
-                        out.push(atom);
+                        permissions.push(permission);
                     } else {
-                        let named = |name: &String| Rule { resource_names: vec![name.clone()], ..atom.clone() };
-                        out.extend(self.resource_names.iter().map(named));
+                        let with_name =
+                            |name: &String| Rule { resource_names: vec![name.clone()], ..permission.clone() };
+                        permissions.extend(self.resource_names.iter().map(with_name));
                     }
                 }
             }
 
             for url in &self.non_resource_urls {
-                out.push(Rule {
+                permissions.push(Rule {
                     verbs: vec![verb.clone()],
                     non_resource_urls: vec![url.clone()],
                     ..Default::default()
@@ -144,34 +145,36 @@ impl Rule {
             }
         }
 
-        out
+        permissions
     }
 
     /// The approximate size of the rule in a response.
     fn bytes(&self) -> usize {
         let lists = [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls];
-        lists.into_iter().flatten().map(|word| word.len() + 3).sum::<usize>() + 64
+        lists.into_iter().flatten().map(|entry| entry.len() + 3).sum::<usize>() + 64
     }
 
-    fn covers_one(&self, atom: &Rule) -> bool {
-        let has_all = |have: &[String], want: &[String]| want.iter().all(|wanted| includes(have, wanted));
-        let resource = |want: &String| match want.split_once('/') {
-            Some((res, sub)) => has_resource(&self.resources, res, sub),
-            None => has_resource(&self.resources, want, ""),
+    fn covers_one(&self, requested: &Rule) -> bool {
+        let has_all = |granted: &[String], required: &[String]| required.iter().all(|entry| includes(granted, entry));
+        let covers_resource = |name: &String| match name.split_once('/') {
+            Some((resource, subresource)) => has_resource(&self.resources, resource, subresource),
+            None => has_resource(&self.resources, name, ""),
         };
-        has_all(&self.verbs, &atom.verbs)
-            && has_all(&self.api_groups, &atom.api_groups)
-            && atom.resources.iter().all(resource)
-            && atom.non_resource_urls.iter().all(|url| has_path(&self.non_resource_urls, url))
-            && (self.resource_names.is_empty()
-                || !atom.resource_names.is_empty()
-                    && atom.resource_names.iter().all(|name| self.resource_names.contains(name)))
+        let covers_names =
+            |names: &[String]| !names.is_empty() && names.iter().all(|name| self.resource_names.contains(name));
+
+        has_all(&self.verbs, &requested.verbs)
+            && has_all(&self.api_groups, &requested.api_groups)
+            && requested.resources.iter().all(covers_resource)
+            && requested.non_resource_urls.iter().all(|url| has_path(&self.non_resource_urls, url))
+            && (self.resource_names.is_empty() || covers_names(&requested.resource_names))
     }
 
     /// `{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}`
     fn compact_text(&self) -> String {
-        let list =
-            |values: &[String]| format!("[{}]", values.iter().map(|s| format!("{s:?}")).collect::<Vec<_>>().join(" "));
+        let list = |values: &[String]| {
+            format!("[{}]", values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" "))
+        };
         let fields = [
             ("APIGroups", &self.api_groups),
             ("Resources", &self.resources),
@@ -199,20 +202,21 @@ pub struct TooManyPermissions;
 /// The parts of `requested` that `owned` does not cover; empty when all is covered.
 pub fn uncovered(owned: &[Rule], requested: &[Rule]) -> Result<Vec<Rule>, TooManyPermissions> {
     // A rule that a single owned rule fully covers, such as cluster-admin's, need not be expanded.
-    let open: Vec<&Rule> =
+    let to_expand: Vec<&Rule> =
         requested.iter().filter(|rule| !owned.iter().any(|owned_rule| owned_rule.covers_one(rule))).collect();
-    let permission_count = open.iter().fold(0usize, |sum, rule| sum.saturating_add(rule.permission_count()));
+    let permission_count = to_expand.iter().fold(0usize, |sum, rule| sum.saturating_add(rule.permission_count()));
     if permission_count > PERMISSIONS_MAX {
         return Err(TooManyPermissions);
     }
-    let parts = open.into_iter().flat_map(Rule::break_down);
-    let missing: Vec<Rule> = parts.filter(|atom| !owned.iter().any(|owned_rule| owned_rule.covers_one(atom))).collect();
+    let permissions = to_expand.into_iter().flat_map(Rule::break_down);
+    let missing: Vec<Rule> =
+        permissions.filter(|permission| !owned.iter().any(|owned_rule| owned_rule.covers_one(permission))).collect();
     Ok(compact(missing))
 }
 
 /// Joins rules that differ in their verb only.
 fn compact(rules: Vec<Rule>) -> Vec<Rule> {
-    let mut out: Vec<Rule> = Vec::new();
+    let mut merged: Vec<Rule> = Vec::new();
     for rule in rules {
         let has_same_target = |other: &&mut Rule| {
             other.api_groups == rule.api_groups
@@ -220,16 +224,15 @@ fn compact(rules: Vec<Rule>) -> Vec<Rule> {
                 && other.resource_names == rule.resource_names
                 && other.non_resource_urls == rule.non_resource_urls
         };
-        match out.iter_mut().find(has_same_target) {
-            Some(known) if rule.non_resource_urls.is_empty() => {
-                known
-                    .verbs
-                    .extend(rule.verbs.into_iter().filter(|verb| !known.verbs.contains(verb)).collect::<Vec<_>>());
+        match merged.iter_mut().find(has_same_target) {
+            Some(existing) if rule.non_resource_urls.is_empty() => {
+                let new_verbs: Vec<_> = rule.verbs.into_iter().filter(|verb| !existing.verbs.contains(verb)).collect();
+                existing.verbs.extend(new_verbs);
             }
-            _ => out.push(rule),
+            _ => merged.push(rule),
         }
     }
-    out
+    merged
 }
 
 /// The escalation error message, in upstream's wording.
@@ -258,18 +261,19 @@ impl Subject {
     /// The subject's description for a decision reason, if it matches this user.
     fn matches(&self, user: &UserInfo, binding_namespace: &str) -> Option<String> {
         // Validation rejects other API groups. Objects stored before that check grant nothing.
-        let right_group = match self.kind.as_str() {
+        let is_valid_group = match self.kind.as_str() {
             "ServiceAccount" => self.api_group.is_empty(),
             _ => matches!(self.api_group.as_str(), "" | "rbac.authorization.k8s.io"),
         };
         match self.kind.as_str() {
-            "User" => (right_group && self.name == user.name).then(|| format!("User {:?}", self.name)),
-            "Group" => (right_group && user.groups.contains(&self.name)).then(|| format!("Group {:?}", self.name)),
+            "User" => (is_valid_group && self.name == user.name).then(|| format!("User {:?}", self.name)),
+            "Group" => (is_valid_group && user.groups.contains(&self.name)).then(|| format!("Group {:?}", self.name)),
             "ServiceAccount" => {
-                let ns = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
+                let namespace = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
                 let account = user.name.strip_prefix("system:serviceaccount:")?;
-                let is_match = right_group && !ns.is_empty() && account.split_once(':') == Some((ns, &self.name));
-                is_match.then(|| format!("ServiceAccount {:?}", format!("{}/{ns}", self.name)))
+                let is_match =
+                    is_valid_group && !namespace.is_empty() && account.split_once(':') == Some((namespace, &self.name));
+                is_match.then(|| format!("ServiceAccount {:?}", format!("{}/{namespace}", self.name)))
             }
             _ => None,
         }
@@ -346,8 +350,8 @@ impl Policy {
 
     /// The rules of a role, if it exists. `namespace` is that of the binding; a ClusterRole ignores it.
     pub fn rules_of_role(&self, role: &RoleRef, namespace: &str) -> Option<Arc<Vec<Rule>>> {
-        let ns = if role.kind == "ClusterRole" { "" } else { namespace };
-        self.roles.get(&(ns.to_string(), role.name.clone())).cloned()
+        let role_namespace = if role.kind == "ClusterRole" { "" } else { namespace };
+        self.roles.get(&(role_namespace.to_string(), role.name.clone())).cloned()
     }
 
     /// Calls `visit` with each of the user's rules in `namespace` and cluster-wide, until it returns true. Returns the
@@ -361,21 +365,25 @@ impl Policy {
         let mut problems = Vec::new();
         let scopes = if namespace.is_empty() { vec![""] } else { vec!["", namespace] };
         for scope in scopes {
-            let from = (scope.to_string(), String::new());
-            for ((ns, _), binding) in self.bindings.range(from..).take_while(|((ns, _), _)| ns == scope) {
-                let Some(subject) = binding.subjects.iter().find_map(|subject| subject.matches(user, ns)) else {
+            let first_id = (scope.to_string(), String::new());
+            for ((binding_namespace, _), binding) in
+                self.bindings.range(first_id..).take_while(|((binding_namespace, _), _)| binding_namespace == scope)
+            {
+                let Some(subject) =
+                    binding.subjects.iter().find_map(|subject| subject.matches(user, binding_namespace))
+                else {
                     continue;
                 };
-                let Some(rules) = self.rules_of_role(&binding.role, ns) else {
+                let Some(rules) = self.rules_of_role(&binding.role, binding_namespace) else {
                     let kind = if binding.role.kind == "ClusterRole" { "clusterrole" } else { "role" };
                     problems.push(format!("{kind}.rbac.authorization.k8s.io {:?} not found", binding.role.name));
                     continue;
                 };
 
                 let reason = || {
-                    let (kind, name) = match ns.as_str() {
+                    let (kind, name) = match binding_namespace.as_str() {
                         "" => ("ClusterRoleBinding", binding.name.clone()),
-                        ns => ("RoleBinding", format!("{}/{ns}", binding.name)),
+                        binding_namespace => ("RoleBinding", format!("{}/{binding_namespace}", binding.name)),
                     };
                     format!(
                         "RBAC: allowed by {kind} {name:?} of {} {:?} to {subject}",
@@ -394,14 +402,14 @@ impl Policy {
     }
 
     pub fn decide(&self, user: &UserInfo, requested: &Attributes) -> Decision {
-        let mut allowed = None;
+        let mut allow_reason = None;
         let problems = self.visit(user, &requested.namespace, |rule, reason| {
             if rule.allows(requested) {
-                allowed = Some(reason());
+                allow_reason = Some(reason());
             }
-            allowed.is_some()
+            allow_reason.is_some()
         });
-        match allowed {
+        match allow_reason {
             Some(reason) => Decision::Allow(reason),
             None if problems.is_empty() => Decision::NoOpinion(String::new()),
             None => Decision::NoOpinion(format!("RBAC: {}", join_problems(&problems))),
@@ -420,7 +428,8 @@ impl Policy {
         let mut seen = HashSet::new();
         let mut bytes = 0usize;
         let mut problems = self.visit(user, namespace, |rule, _| {
-            if seen.insert(std::ptr::from_ref(rule)) {
+            let is_new = seen.insert(std::ptr::from_ref(rule));
+            if is_new {
                 bytes = bytes.saturating_add(rule.bytes());
                 if bytes <= bytes_max {
                     rules.push(rule.clone());
@@ -440,7 +449,7 @@ impl Policy {
 fn join_problems(problems: &[String]) -> String {
     match problems {
         [message] => message.clone(),
-        many => format!("[{}]", many.join(", ")),
+        messages => format!("[{}]", messages.join(", ")),
     }
 }
 

@@ -13,9 +13,9 @@ pub const EXTRA: &str = "X-Remote-Extra-";
 
 /// Percent-encodes the characters of a key that are invalid in a header name.
 fn escape_key(key: &str) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(byte);
+    let is_token_char = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(byte);
     let escape = |byte: u8| {
-        if is_plain(&byte) {
+        if is_token_char(&byte) {
             char::from(byte).to_string()
         } else {
             percent_encoding::percent_encode_byte(byte).to_lowercase()

@@ -63,19 +63,19 @@ impl UserInfo {
 
     /// As `status.userInfo` of a review; empty fields are left out.
     pub fn to_value(&self) -> Value {
-        let mut out = skiff_json::Map::new();
+        let mut fields = skiff_json::Map::new();
         if !self.name.is_empty() {
-            out.insert("username".into(), json!(self.name));
+            fields.insert("username".into(), json!(self.name));
         }
         if !self.uid.is_empty() {
-            out.insert("uid".into(), json!(self.uid));
+            fields.insert("uid".into(), json!(self.uid));
         }
         if !self.groups.is_empty() {
-            out.insert("groups".into(), json!(self.groups));
+            fields.insert("groups".into(), json!(self.groups));
         }
         if !self.extra.is_empty() {
-            out.insert("extra".into(), json!(self.extra));
+            fields.insert("extra".into(), json!(self.extra));
         }
-        Value::Object(out)
+        Value::Object(fields)
     }
 }

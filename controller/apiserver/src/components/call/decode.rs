@@ -47,7 +47,10 @@ pub fn document(body: &Body) -> Result<Option<Document>, Status> {
         Body::Raw { bytes, media } => match media.as_str() {
             "application/json" | "" => json(bytes).map(Some).map_err(|problem| {
                 let text = String::from_utf8_lossy(bytes);
-                Status::bad_request(format!("couldn't get version/kind; json parse error: {problem} ({})", clip(&text)))
+                Status::bad_request(format!(
+                    "couldn't get version/kind; json parse error: {problem} ({})",
+                    truncate(&text)
+                ))
             }),
             "application/yaml" => yaml(bytes)
                 .map(Some)
@@ -62,12 +65,12 @@ pub fn document(body: &Body) -> Result<Option<Document>, Status> {
     }
 }
 
-fn clip(text: &str) -> String {
-    let mut out: String = text.chars().take(200).collect();
-    if out.len() < text.len() {
-        out.push_str("...");
+fn truncate(text: &str) -> String {
+    let mut truncated: String = text.chars().take(200).collect();
+    if truncated.len() < text.len() {
+        truncated.push_str("...");
     }
-    out
+    truncated
 }
 
 /// Decodes the body as an object of the call's kind. Only in-process requests may omit kind and apiVersion.
@@ -90,28 +93,30 @@ pub fn successor(call: &mut Call, kind: &Kind, old: &Value) -> Result<Value, Sta
     let Some(document) = document(&call.body)? else {
         return Err(Status::bad_request(format!("the request has no body, but a {} is needed", kind.kind)));
     };
-    let in_process = matches!(call.body, Body::Value(_));
+    let is_in_process = matches!(call.body, Body::Value(_));
     let mut value = document.value;
 
     // Before defaulting multiplies it. The other limits are checked in admission, which knows the old object.
-    if [Size::at_most, Size::of].iter().all(|measure| measure(&value).list_objects > size::LIST_OBJECTS_MAX) {
+    let is_too_large =
+        [Size::at_most, Size::of].iter().all(|measure| measure(&value).list_objects > size::LIST_OBJECTS_MAX);
+    if is_too_large {
         return Err(size::TooLarge::ListObjects.into());
     }
-    check_type(&mut value, kind, &call.kinds, &call.body, in_process)?;
+    check_type(&mut value, kind, &call.kinds, &call.body, is_in_process)?;
 
     let is_yaml = matches!(&call.body, Body::Raw { media, .. } if media == "application/yaml");
     let mut problems = document.duplicates;
-    let duplicates = if is_yaml { problems.len() } else { 0 };
+    let duplicate_count = if is_yaml { problems.len() } else { 0 };
     clean(&mut value, kind, old, &mut problems)
         .map_err(|error| Status::bad_request(format!("{} {error}", cannot_be_handled(kind))))?;
     match &call.body {
-        _ if !kind.is_builtin() => problems[duplicates..].sort(),
+        _ if !kind.is_builtin() => problems[duplicate_count..].sort(),
         Body::Raw { bytes, .. } if !is_yaml => problems = document::sort(bytes, problems),
         _ => {}
     }
 
     report_problems(call, &problems, |message| {
-        let message = match duplicates {
+        let message = match duplicate_count {
             0 => message,
             count => {
                 let first = yaml_problem(&problems[..count]);
@@ -173,8 +178,14 @@ pub fn report_problems(call: &mut Call, problems: &[String], reject: impl Fn(Str
 }
 
 /// Checks that the body's kind matches the path.
-fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_process: bool) -> Result<(), Status> {
-    let text = || match body {
+fn check_type(
+    value: &mut Value,
+    kind: &Kind,
+    kinds: &Registry,
+    body: &Body,
+    is_in_process: bool,
+) -> Result<(), Status> {
+    let body_text = || match body {
         Body::Raw { bytes, .. } => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),
     };
@@ -182,22 +193,22 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
         return Err(Status::bad_request(format!(
             "couldn't get version/kind; json parse error: json: cannot unmarshal {} into Go value of type struct {{ \
              APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }}",
-            skiff_json_type(value)
+            json_type_name(value)
         )));
     };
 
-    if in_process {
+    if is_in_process {
         map.entry("kind").or_insert_with(|| kind.kind.clone().into());
         map.entry("apiVersion").or_insert_with(|| kind.api_version().into());
     }
 
-    let found = |key: &str| map.get(key).and_then(Value::as_str).unwrap_or_default().to_string();
-    let found_kind = found("kind");
-    let found_version = found("apiVersion");
-    let is_left_out_or = |key: &str, expected: &str| {
-        map.get(key).is_none_or(|found| found.is_null() || found == "" || found == expected)
+    let string_field = |key: &str| map.get(key).and_then(Value::as_str).unwrap_or_default().to_string();
+    let body_kind = string_field("kind");
+    let body_version = string_field("apiVersion");
+    let is_unset_or = |key: &str, expected: &str| {
+        map.get(key).is_none_or(|actual| actual.is_null() || actual == "" || actual == expected)
     };
-    let is_implied = is_left_out_or("kind", &kind.kind) && is_left_out_or("apiVersion", &kind.api_version());
+    let is_implied = is_unset_or("kind", &kind.kind) && is_unset_or("apiVersion", &kind.api_version());
     if kind.is_builtin() && is_implied {
         // A built-in kind may omit either field, because the path implies it.
         map.insert("kind".into(), kind.kind.clone().into());
@@ -205,31 +216,31 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_
         return Ok(());
     }
 
-    if found_kind.is_empty() {
-        let text = text();
+    if body_kind.is_empty() {
+        let text = body_text();
         return Err(Status::bad_request(format!(
             "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing in '{text}' ({})",
             kind.kind,
-            clip(&text)
+            truncate(&text)
         )));
     }
-    if found_version != kind.api_version() && !found_version.is_empty() {
+    if body_version != kind.api_version() && !body_version.is_empty() {
         let is_known = kinds.of_object(value).is_some();
-        if !is_known || found_kind == kind.kind {
+        if !is_known || body_kind == kind.kind {
             return Err(Status::bad_request(format!(
-                "the API version in the data ({found_version}) does not match the expected API version ({})",
+                "the API version in the data ({body_version}) does not match the expected API version ({})",
                 kind.api_version()
             )));
         }
     }
-    if found_kind != kind.kind && !kind.is_builtin() {
-        let error = FieldError::invalid("kind", found_kind.clone(), format!("must be {}", kind.kind));
-        return Err(Status::invalid(&kind.group, &found_kind, meta::name(value), &[error]));
+    if body_kind != kind.kind && !kind.is_builtin() {
+        let error = FieldError::invalid("kind", body_kind.clone(), format!("must be {}", kind.kind));
+        return Err(Status::invalid(&kind.group, &body_kind, meta::name(value), &[error]));
     }
-    if found_kind != kind.kind {
-        let (_, version) = skiff_objects::api_version::split_api_version(&found_version);
+    if body_kind != kind.kind {
+        let (_, version) = skiff_objects::api_version::split_api_version(&body_version);
         return Err(Status::bad_request(format!(
-            "{found_kind} in version {version:?} cannot be handled as a {}: converting ({version}.{found_kind}) to ({}.{}): \
+            "{body_kind} in version {version:?} cannot be handled as a {}: converting ({version}.{body_kind}) to ({}.{}): \
              unknown conversion",
             kind.kind,
             internal_group(&kind.group),
@@ -244,7 +255,7 @@ fn internal_group(group: &str) -> &str {
     if group.is_empty() { "core" } else { group.split('.').next().unwrap_or(group) }
 }
 
-fn skiff_json_type(value: &Value) -> &'static str {
+fn json_type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

@@ -103,16 +103,14 @@ impl DeleteOptions {
         self.orphan_dependents.is_some() || self.propagation.is_some()
     }
 
-    /// The object's finalizers after this request. `orphans` is true if the kind orphans its dependents by default.
-    pub fn finalizers(&self, current: Vec<&str>, orphans: bool) -> Vec<String> {
+    /// The object's finalizers after this request. `orphans_by_default` is the kind's policy for its dependents.
+    pub fn finalizers(&self, current: Vec<&str>, orphans_by_default: bool) -> Vec<String> {
         let should_orphan = self.orphan_dependents == Some(true) || self.propagation.as_deref() == Some("Orphan");
         let is_foreground = self.propagation.as_deref() == Some("Foreground");
 
         let mut finalizers: Vec<String> = current.iter().map(ToString::to_string).collect();
-        if !self.has_propagation_policy()
-            && orphans
-            && !finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND)
-        {
+        let has_gc_finalizer = finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND);
+        if !self.has_propagation_policy() && orphans_by_default && !has_gc_finalizer {
             finalizers.push(ORPHAN.into());
         }
         if self.has_propagation_policy() {

@@ -15,14 +15,14 @@ const SUFFIX_LEN: usize = 5;
 /// A generated name is cut so that the suffix fits in a DNS label.
 const GENERATED_BASE_MAX: usize = 63 - SUFFIX_LEN;
 
-pub fn random_suffix(outside: &Environment) -> String {
-    let last = SUFFIX_ALPHABET.len() as u32 - 1;
-    (0..SUFFIX_LEN).map(|_| SUFFIX_ALPHABET[outside.between(0, last) as usize] as char).collect()
+pub fn random_suffix(environment: &Environment) -> String {
+    let last_index = SUFFIX_ALPHABET.len() as u32 - 1;
+    (0..SUFFIX_LEN).map(|_| SUFFIX_ALPHABET[environment.between(0, last_index) as usize] as char).collect()
 }
 
 /// A version 4 UUID (RFC 9562).
-pub fn new_uid(outside: &Environment) -> String {
-    let mut bytes = (u128::from(outside.random()) << 64 | u128::from(outside.random())).to_be_bytes();
+pub fn new_uid(environment: &Environment) -> String {
+    let mut bytes = (u128::from(environment.random()) << 64 | u128::from(environment.random())).to_be_bytes();
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
     let hex = format!("{:032x}", u128::from_be_bytes(bytes));
@@ -30,20 +30,20 @@ pub fn new_uid(outside: &Environment) -> String {
 }
 
 /// Fills `metadata.name` from `metadata.generateName`.
-pub fn generate_name(object: &mut Value, outside: &Environment) {
+pub fn generate_name(object: &mut Value, environment: &Environment) {
     let mut base = meta::generate_name(object).to_string();
     while base.len() > GENERATED_BASE_MAX {
         base.pop();
     }
-    meta::set(object, "name", format!("{base}{}", random_suffix(outside)));
+    meta::set(object, "name", format!("{base}{}", random_suffix(environment)));
 }
 
 /// Sets the system fields of a new object, overriding the client's values.
-pub fn stamp_new(object: &mut Value, outside: &Environment, now: Timestamp) {
+pub fn stamp_new(object: &mut Value, environment: &Environment, now: Timestamp) {
     for key in ["resourceVersion", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta::unset(object, key);
     }
-    meta::set(object, "uid", new_uid(outside));
+    meta::set(object, "uid", new_uid(environment));
     meta::set(object, "creationTimestamp", meta::format_time(now));
     order_metadata(object);
 }
@@ -58,9 +58,9 @@ pub fn preserve_system_fields(new: &mut Value, old: &Value) {
     }
 
     // A conflicting uid or grace period from the client is left in place, so that validation rejects it.
-    for (key, always) in [("deletionTimestamp", true), ("uid", false), ("deletionGracePeriodSeconds", false)] {
+    for (key, should_override) in [("deletionTimestamp", true), ("uid", false), ("deletionGracePeriodSeconds", false)] {
         let is_sent = meta::at(new, &["metadata", key]).is_some_and(|value| !value.is_null() && value != "");
-        if let Some(value) = meta::at(old, &["metadata", key]).filter(|_| always || !is_sent) {
+        if let Some(value) = meta::at(old, &["metadata", key]).filter(|_| should_override || !is_sent) {
             meta::set(new, key, value.clone());
         }
     }
@@ -68,7 +68,7 @@ pub fn preserve_system_fields(new: &mut Value, old: &Value) {
     meta::set(new, "name", meta::name(old));
     match meta::namespace(old) {
         "" => meta::unset(new, "namespace"),
-        ns => meta::set(new, "namespace", ns),
+        namespace => meta::set(new, "namespace", namespace),
     }
     meta::unset(new, "selfLink");
     order_metadata(new);
@@ -92,7 +92,7 @@ fn order_metadata(object: &mut Value) {
         "finalizers",
     ];
     if let Some(metadata) = meta::metadata_mut(object) {
-        metadata.sort_by_key(|key| ORDER.iter().position(|known| *known == key).unwrap_or(ORDER.len()));
+        metadata.sort_by_key(|key| ORDER.iter().position(|ordered_key| *ordered_key == key).unwrap_or(ORDER.len()));
     }
 }
 

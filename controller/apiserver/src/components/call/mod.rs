@@ -86,26 +86,26 @@ impl Call {
 
     /// Warns about fields that have no effect or are probably mistakes.
     pub fn add_write_warnings(&mut self, new: &Value, old: Option<&Value>) {
-        let mut found = warnings::no_effect_warnings(&self.kind, &self.info.subresource, new);
-        found.extend(warnings::of(&self.kind, new, old));
-        for text in found {
+        let mut messages = warnings::no_effect_warnings(&self.kind, &self.info.subresource, new);
+        messages.extend(warnings::of(&self.kind, new, old));
+        for text in messages {
             self.warn(text);
         }
     }
 
     /// The kind that the endpoint accepts and returns. For a subresource it may differ from the object's kind.
     pub fn endpoint_kind(&self) -> Result<Arc<Kind>, Status> {
-        let Some(sub) = self.kind.subresource(&self.info.subresource) else { return Ok(self.kind.clone()) };
-        let group = if sub.group.is_empty() { &self.kind.group } else { &sub.group };
-        let version = if sub.version.is_empty() { &self.kind.version } else { &sub.version };
-        self.kinds.for_subresource(group, version, &sub.kind).ok_or_else(Status::no_such_resource)
+        let Some(subresource) = self.kind.subresource(&self.info.subresource) else { return Ok(self.kind.clone()) };
+        let group = if subresource.group.is_empty() { &self.kind.group } else { &subresource.group };
+        let version = if subresource.version.is_empty() { &self.kind.version } else { &subresource.version };
+        self.kinds.for_subresource(group, version, &subresource.kind).ok_or_else(Status::no_such_resource)
     }
 
     /// The field manager of this write.
     pub fn manager(&self) -> String {
         match self.query.text("fieldManager") {
             "" => self.agent.clone(),
-            named => named.to_string(),
+            manager => manager.to_string(),
         }
     }
 

@@ -10,11 +10,11 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
     let mut errors = Vec::new();
     let manager = call.query.text("fieldManager");
     if options == "PatchOptions" {
-        let applying = matches!(&call.body, super::Body::Raw { media, .. } if media == "application/apply-patch+yaml");
-        if applying && manager.is_empty() {
+        let is_apply = matches!(&call.body, super::Body::Raw { media, .. } if media == "application/apply-patch+yaml");
+        if is_apply && manager.is_empty() {
             errors.push(FieldError::required("fieldManager", "is required for apply patch"));
         }
-        if !applying && call.query.has("force") {
+        if !is_apply && call.query.has("force") {
             errors.push(FieldError::forbidden("force", "may not be specified for non-apply patch"));
         }
     }
@@ -38,8 +38,8 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
 
 /// Formats a character like Go's `%#U`.
 fn go_rune(character: char) -> String {
-    let number = format!("U+{:04X}", u32::from(character));
-    if character.is_control() { number } else { format!("{number} '{character}'") }
+    let code_point = format!("U+{:04X}", u32::from(character));
+    if character.is_control() { code_point } else { format!("{code_point} '{character}'") }
 }
 
 pub fn dry_run_errors(values: &[&str]) -> Vec<FieldError> {

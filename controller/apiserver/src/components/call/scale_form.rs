@@ -59,7 +59,7 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
     let mut status = json!({"replicas": count(&paths.status_replicas)});
     let selector = match at(object, &paths.selector) {
         Some(Value::String(text)) => text.clone(),
-        found => selector_text(found.unwrap_or(&Value::Null)),
+        selector => selector_text(selector.unwrap_or(&Value::Null)),
     };
     if !selector.is_empty() {
         status["selector"] = json!(selector);
@@ -91,7 +91,7 @@ fn selector_text(selector: &Value) -> String {
         parts.push((key.to_string(), text));
     }
 
-    parts.sort_by(|a, b| a.0.cmp(&b.0));
+    parts.sort_by(|left, right| left.0.cmp(&right.0));
     parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(",")
 }
 

@@ -27,7 +27,7 @@ pub struct Converter {
 }
 
 /// The webhook timeout, as upstream.
-const SECONDS_MAX: u64 = 30;
+const TIMEOUT_SECONDS: u64 = 30;
 /// Maximum batch size, unless a single object is larger.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Converted objects may be larger than the originals.
@@ -56,8 +56,8 @@ pub async fn to_kind(converter: &Converter, kind: &Kind, mut objects: Vec<Stored
         object
     };
     for batch in batches(&to_convert, |index| objects[index].bytes.len()) {
-        let sent: Vec<Value> = batch.iter().map(|index| decode(&objects[*index])).collect();
-        let converted = call_webhook(converter, conversion, &target_version, &sent).await?;
+        let originals: Vec<Value> = batch.iter().map(|index| decode(&objects[*index])).collect();
+        let converted = call_webhook(converter, conversion, &target_version, &originals).await?;
         for (index, mut object) in batch.iter().zip(converted) {
             forms::conform_to_schema(&mut object, kind);
             objects[*index].bytes = Stored::encode(&object, &kind.kind, &target_version);
@@ -90,7 +90,7 @@ pub async fn value(converter: &Converter, kind: &Kind, object: &Value) -> Result
 
 /// Encodes an object of `kind` in its CRD's storage version.
 pub async fn to_store(converter: &Converter, kind: &Kind, object: &Value) -> Result<Bytes, Status> {
-    let Some(stored_as) = kind.rules.stored_as().filter(|version| !kind.is_version(version)) else {
+    let Some(storage_version) = kind.rules.stored_as().filter(|version| !kind.is_version(version)) else {
         return Ok(Stored::encode(object, &kind.kind, &kind.api_version()));
     };
 
@@ -99,18 +99,19 @@ pub async fn to_store(converter: &Converter, kind: &Kind, object: &Value) -> Res
         Some(conversion) => {
             converted["apiVersion"] = json!(kind.api_version());
             converted["kind"] = json!(kind.kind);
-            converted = call_webhook(converter, conversion, stored_as, &[converted]).await?.pop().unwrap_or_default();
+            converted =
+                call_webhook(converter, conversion, storage_version, &[converted]).await?.pop().unwrap_or_default();
             size::check(&converted, Some(object))?;
         }
         // Without a webhook, conversion only prunes the fields that the storage version lacks.
         None => {
-            if let Some(schema) = kind.rules.schema_of(stored_as) {
+            if let Some(schema) = kind.rules.schema_of(storage_version) {
                 schema.fields().prune(&mut converted);
             }
         }
     }
 
-    Ok(Stored::encode(&converted, &kind.kind, stored_as))
+    Ok(Stored::encode(&converted, &kind.kind, storage_version))
 }
 
 /// Calls the conversion webhook, which must return as many objects as it was sent.
@@ -118,43 +119,43 @@ async fn call_webhook(
     converter: &Converter,
     conversion: &Conversion,
     target_version: &str,
-    sent: &[Value],
+    originals: &[Value],
 ) -> Result<Vec<Value>, Status> {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let uid = new_uid(&converter.context.config.outside);
     let response = async {
         let endpoint = conversion.endpoint.as_ref().map_err(|reason| format!("failed: {reason}"))?;
-        let body = conversion.build_request(&uid, target_version, sent).to_string().into();
-        let request = WebhookRequest { body, timeout_seconds: SECONDS_MAX, response_bytes_max: RESPONSE_BYTES_MAX };
+        let body = conversion.build_request(&uid, target_version, originals).to_string().into();
+        let request = WebhookRequest { body, timeout_seconds: TIMEOUT_SECONDS, response_bytes_max: RESPONSE_BYTES_MAX };
         converter.dialer.post(endpoint, &request).await.map_err(|error| format!("failed: {}", error.reason))
     };
 
     let (failure, converted) = match response.await {
         Err(reason) => ("conversion_webhook_call_failure", Err(reason)),
-        Ok(body) => match conversion.parse_response(&uid, target_version, sent, &body).map_err(String::from) {
+        Ok(body) => match conversion.parse_response(&uid, target_version, originals, &body).map_err(String::from) {
             Ok(objects) => ("", Ok(objects)),
             Err(reason) => ("conversion_webhook_malformed_response_failure", Err(reason)),
         },
     };
 
-    converter.metrics.webhooks.converted(failure, started.elapsed());
-    converted.map_err(|reason| Status::generic(conversion::failed(sent.first().unwrap_or(&Value::Null), &reason)))
+    converter.metrics.webhooks.converted(failure, started_at.elapsed());
+    converted.map_err(|reason| Status::generic(conversion::failed(originals.first().unwrap_or(&Value::Null), &reason)))
 }
 
 /// Splits indices into consecutive batches that fit the size limit.
-fn batches(indices: &[usize], bytes: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
+fn batches(indices: &[usize], size_at: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
     let mut batches: Vec<Vec<usize>> = Vec::new();
-    let mut left = 0;
+    let mut remaining_bytes = 0;
     for index in indices {
-        let size = bytes(*index);
-        match batches.last_mut().filter(|_| size <= left) {
+        let size = size_at(*index);
+        match batches.last_mut().filter(|_| size <= remaining_bytes) {
             Some(batch) => batch.push(*index),
             None => {
-                left = BATCH_BYTES_MAX;
+                remaining_bytes = BATCH_BYTES_MAX;
                 batches.push(vec![*index]);
             }
         }
-        left = left.saturating_sub(size);
+        remaining_bytes = remaining_bytes.saturating_sub(size);
     }
 
     batches

@@ -30,16 +30,16 @@ struct CrdEntry {
 
 impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
-        let read = object.map(Definition::read);
-        match read {
+        let parsed = object.map(Definition::read);
+        match parsed {
             None => {
                 self.0.remove(name);
             }
             Some(Ok(mut definition)) => {
                 // Reuse the kinds if only the status changed, so that watches are not interrupted.
-                let known = self.0.get(name).filter(|known| known.definition.is_served_as(&definition));
-                let kinds = match known {
-                    Some(known) => known.kinds.clone(),
+                let cached = self.0.get(name).filter(|cached| cached.definition.is_served_as(&definition));
+                let kinds = match cached {
+                    Some(cached) => cached.kinds.clone(),
                     None => custom::kinds(&definition).into_iter().map(Arc::new).collect(),
                 };
                 definition.spec.versions.clear();
@@ -81,10 +81,10 @@ impl CrdCache {
     }
 
     async fn serve(self, kinds: Kinds) {
-        let mut reached = self.table.reached();
+        let mut revisions = self.table.reached();
         let mut served: HashMap<String, CrdEntry> = HashMap::new();
-        while reached.changed().await.is_ok() {
-            reached.mark_unchanged();
+        while revisions.changed().await.is_ok() {
+            revisions.mark_unchanged();
             let (Differences { removed, added, has_changes }, revision) =
                 self.table.with_revision(|table, revision| (Differences::between(&mut served, table), revision));
             if !removed.is_empty() || !added.is_empty() {
@@ -110,8 +110,8 @@ impl CrdCache {
     }
 
     async fn served(&self) -> Result<(), Status> {
-        let wanted = self.table.with_revision(|_, revision| revision);
-        let served = self.served.subscribe().wait_for(|served| *served >= wanted).await.map(drop);
+        let target_revision = self.table.with_revision(|_, revision| revision);
+        let served = self.served.subscribe().wait_for(|served| *served >= target_revision).await.map(drop);
         served.map_err(|_| Status::service_unavailable("this server is shutting down; try another one"))
     }
 
@@ -126,11 +126,11 @@ impl CrdCache {
         }
 
         let name = kind.qualified_resource();
-        let known = |table: &Table, revision| {
-            let definition = table.0.get(&name).map(|defined| defined.definition.clone());
+        let lookup = |table: &Table, revision| {
+            let definition = table.0.get(&name).map(|entry| entry.definition.clone());
             definition.map(|definition| (definition, revision))
         };
-        let (definition, known_at) = self.table.with_revision(known).ok_or_else(Status::no_such_resource)?;
+        let (definition, cached_revision) = self.table.with_revision(lookup).ok_or_else(Status::no_such_resource)?;
         if definition.is_being_deleted() {
             let mut status = Status::method_not_supported(&kind.group, &kind.plural, "create");
             status.message = "create not allowed while custom resource definition is terminating".into();
@@ -138,11 +138,11 @@ impl CrdCache {
         }
 
         let key = keys::object_of(GROUP, RESOURCE, "", &name);
-        let changed = |op, revision| {
+        let compare_revision = |op, revision| {
             let range = KeyRange::key(key.clone().into_bytes());
             Compare { range, op, target: CompareTarget::ModRevision(revision) }
         };
-        Ok(vec![changed(CompareOp::Greater, 0), changed(CompareOp::Less, known_at + 1)])
+        Ok(vec![compare_revision(CompareOp::Greater, 0), compare_revision(CompareOp::Less, cached_revision + 1)])
     }
 
     /// Subscribes to CRD changes.
@@ -152,7 +152,7 @@ impl CrdCache {
 
     /// All definitions, by name, without their versions.
     pub fn all(&self) -> Vec<Arc<Definition>> {
-        self.table.with(|table| table.0.values().map(|defined| defined.definition.clone()).collect())
+        self.table.with(|table| table.0.values().map(|entry| entry.definition.clone()).collect())
     }
 }
 
@@ -169,26 +169,26 @@ impl Differences {
     /// Computes the differences, and updates `served` to match the table.
     fn between(served: &mut HashMap<String, CrdEntry>, table: &Table) -> Differences {
         let mut differences = Differences::default();
-        served.retain(|name, defined| {
-            let stays = table.0.contains_key(name);
-            if !stays {
-                differences.removed.extend(defined.kinds.iter().cloned());
+        served.retain(|name, entry| {
+            let still_exists = table.0.contains_key(name);
+            if !still_exists {
+                differences.removed.extend(entry.kinds.iter().cloned());
                 differences.has_changes = true;
             }
-            stays
+            still_exists
         });
 
-        for (name, defined) in &table.0 {
-            let before = served.get(name);
-            if before.is_some_and(|before| Arc::ptr_eq(&before.definition, &defined.definition)) {
+        for (name, entry) in &table.0 {
+            let previous = served.get(name);
+            if previous.is_some_and(|previous| Arc::ptr_eq(&previous.definition, &entry.definition)) {
                 continue;
             }
-            if before.is_none_or(|before| !Arc::ptr_eq(&before.kinds, &defined.kinds)) {
-                differences.removed.extend(before.into_iter().flat_map(|before| before.kinds.iter().cloned()));
-                differences.added.extend(defined.kinds.iter().cloned());
+            if previous.is_none_or(|previous| !Arc::ptr_eq(&previous.kinds, &entry.kinds)) {
+                differences.removed.extend(previous.into_iter().flat_map(|previous| previous.kinds.iter().cloned()));
+                differences.added.extend(entry.kinds.iter().cloned());
             }
             differences.has_changes = true;
-            served.insert(name.clone(), defined.clone());
+            served.insert(name.clone(), entry.clone());
         }
 
         differences

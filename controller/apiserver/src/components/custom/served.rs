@@ -19,9 +19,10 @@ impl KindMonitor {
     pub async fn ended(&mut self) -> bool {
         let Some((kind, kinds)) = &mut self.0 else { return std::future::pending().await };
         let lookup = |registry: &Registry| registry.by_resource(&kind.group, &kind.version, &kind.plural);
-        let is_replaced = |now: &Arc<Registry>| lookup(now).is_none_or(|now| !Arc::ptr_eq(&now, kind));
+        let is_replaced =
+            |registry: &Arc<Registry>| lookup(registry).is_none_or(|current| !Arc::ptr_eq(&current, kind));
         // The registry's channel only closes at shutdown.
-        kinds.wait_for(is_replaced).await.is_ok_and(|now| lookup(&now).is_none())
+        kinds.wait_for(is_replaced).await.is_ok_and(|registry| lookup(&registry).is_none())
     }
 }
 

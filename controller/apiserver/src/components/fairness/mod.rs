@@ -24,14 +24,14 @@ use tokio::sync::oneshot;
 
 /// Maximum queueing time before a 429. Upstream uses a quarter of the one-minute request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(15);
-const FULL: &str = "Too many requests, please try again later.";
+const OVERLOADED_MESSAGE: &str = "Too many requests, please try again later.";
 
 /// Cache of the FlowSchemas and priority levels.
 #[derive(Default)]
 struct Table {
     schemas: BTreeMap<String, FlowSchema>,
     levels: BTreeMap<String, PriorityLevel>,
-    order: Arc<Classifier>,
+    classifier: Arc<Classifier>,
 }
 
 impl Index for Table {
@@ -47,7 +47,7 @@ impl Index for Table {
                 self.schemas.remove(name);
             }
             ("prioritylevelconfigurations", Some(object)) => {
-                drop(self.levels.insert(name.into(), PriorityLevel::read(&object)))
+                self.levels.insert(name.into(), PriorityLevel::read(&object));
             }
             ("prioritylevelconfigurations", None) => {
                 self.levels.remove(name);
@@ -55,7 +55,7 @@ impl Index for Table {
             _ => return,
         }
 
-        self.order = Arc::new(Classifier::new(&self.schemas, &self.levels));
+        self.classifier = Arc::new(Classifier::new(&self.schemas, &self.levels));
     }
 }
 
@@ -80,12 +80,11 @@ struct ConfiguredSeats {
 }
 
 impl ConfiguredSeats {
-    fn dispatch(&mut self, begun: Dispatched<Waiter>) {
-        let mut begun = begun;
-        while let Some((waiter, seat)) = begun.pop() {
+    fn dispatch(&mut self, mut dispatched: Dispatched<Waiter>) {
+        while let Some((waiter, seat)) = dispatched.pop() {
             // The request was cancelled, so pass the seat on.
             if let Err(seat) = waiter.send(seat) {
-                begun.extend(self.seats.release(seat, Duration::ZERO));
+                dispatched.extend(self.seats.release(seat, Duration::ZERO));
             }
         }
     }
@@ -96,21 +95,21 @@ impl SeatPool {
         self.seats.lock()
     }
 
-    /// Locks the seats, reconfiguring them first if `order` changed.
-    fn configured(&self, order: &Arc<Classifier>) -> MutexGuard<'_, ConfiguredSeats> {
+    /// Locks the seats, reconfiguring them first if `classifier` changed.
+    fn configured(&self, classifier: &Arc<Classifier>) -> MutexGuard<'_, ConfiguredSeats> {
         let mut configured = self.lock();
-        if !Arc::ptr_eq(&configured.classifier, order) {
-            let begun = configured.seats.configure(order.limits(self.size));
-            configured.dispatch(begun);
-            configured.classifier = order.clone();
+        if !Arc::ptr_eq(&configured.classifier, classifier) {
+            let dispatched = configured.seats.configure(classifier.limits(self.size));
+            configured.dispatch(dispatched);
+            configured.classifier = classifier.clone();
         }
         configured
     }
 
-    fn leave(&self, seat: Seat, took: Duration) {
+    fn release_seat(&self, seat: Seat, held_for: Duration) {
         let mut configured = self.lock();
-        let begun = configured.seats.release(seat, took);
-        configured.dispatch(begun);
+        let dispatched = configured.seats.release(seat, held_for);
+        configured.dispatch(dispatched);
     }
 }
 
@@ -119,13 +118,13 @@ impl SeatPool {
 pub struct SeatGuard {
     pool: Arc<SeatPool>,
     seat: Option<Seat>,
-    since: Instant,
+    acquired_at: Instant,
 }
 
 impl Drop for SeatGuard {
     fn drop(&mut self) {
         if let Some(seat) = self.seat.take() {
-            self.pool.leave(seat, self.since.elapsed());
+            self.pool.release_seat(seat, self.acquired_at.elapsed());
         }
     }
 }
@@ -133,7 +132,7 @@ impl Drop for SeatGuard {
 /// A queued request. Dropping it withdraws the request and releases any seat that it received.
 struct QueuedRequest {
     pool: Arc<SeatPool>,
-    place: QueuePosition,
+    position: QueuePosition,
     receiver: oneshot::Receiver<Seat>,
 }
 
@@ -141,18 +140,17 @@ impl QueuedRequest {
     /// Returns `None` on timeout.
     async fn seat(mut self) -> Option<SeatGuard> {
         let seat = tokio::time::timeout(WAIT_MAX, &mut self.receiver).await.ok()?.ok()?;
-        Some(SeatGuard { pool: self.pool.clone(), seat: Some(seat), since: Instant::now() })
+        Some(SeatGuard { pool: self.pool.clone(), seat: Some(seat), acquired_at: Instant::now() })
     }
 }
 
 impl Drop for QueuedRequest {
     fn drop(&mut self) {
         let mut configured = self.pool.lock();
-        if !configured.seats.withdraw(self.place)
-            && let Ok(seat) = self.receiver.try_recv()
-        {
-            let begun = configured.seats.release(seat, Duration::ZERO);
-            configured.dispatch(begun);
+        let was_queued = configured.seats.withdraw(self.position);
+        if !was_queued && let Ok(seat) = self.receiver.try_recv() {
+            let dispatched = configured.seats.release(seat, Duration::ZERO);
+            configured.dispatch(dispatched);
         }
     }
 }
@@ -211,11 +209,11 @@ impl Fairness {
 
     /// Watches the store until it stops.
     pub async fn follow(self, store: ObjectStore) -> TaskResult {
-        let mut reached = self.table.reached();
+        let mut revisions = self.table.reached();
         let reconfiguring = async {
             // Apply configuration changes to queued requests immediately, without waiting for a new request.
-            while reached.changed().await.is_ok() {
-                self.table.with(|table| drop(self.pool.configured(&table.order)));
+            while revisions.changed().await.is_ok() {
+                self.table.with(|table| drop(self.pool.configured(&table.classifier)));
             }
         };
         tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), reconfiguring).0
@@ -223,7 +221,7 @@ impl Fairness {
 
     /// The seats of each limited priority level, in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        let levels = self.table.with(|table| table.order.limits(self.pool.size));
+        let levels = self.table.with(|table| table.classifier.limits(self.pool.size));
         let series = levels.iter().map(|(level, limits)| (labels(&[("priority_level", level)]), limits.nominal as f64));
         metrics::family("apiserver_flowcontrol_nominal_limit_seats", "Concurrency limit of a priority level.", series)
     }
@@ -234,7 +232,7 @@ impl Fairness {
             return None;
         }
         self.table.with(|table| {
-            let class = table.order.classify(&flow_attributes(user, info))?;
+            let class = table.classifier.classify(&flow_attributes(user, info))?;
             let uid = |uid: &str| HeaderValue::from_str(uid).ok();
             Some(FlowClass { schema: uid(&class.schema.uid)?, level: uid(&class.level.uid)? })
         })
@@ -246,34 +244,34 @@ impl Fairness {
         if is_long_running(info) {
             return Ok(None);
         }
-        let seated = match self.try_admit(user, info) {
+        let guard = match self.try_admit(user, info) {
             Admission::Exempt => return Ok(None),
             Admission::Seated(guard) => Some(guard),
-            Admission::Queued(waiting) => waiting.seat().await,
+            Admission::Queued(request) => request.seat().await,
             Admission::Rejected => None,
         };
-        seated.map(Some).ok_or_else(|| Status::too_many_requests(FULL, 1))
+        guard.map(Some).ok_or_else(|| Status::too_many_requests(OVERLOADED_MESSAGE, 1))
     }
 
     fn try_admit(&self, user: &UserInfo, info: &RequestInfo) -> Admission {
         self.table.with(|table| {
             // The configuration is not loaded yet after startup.
-            let Some(class) = table.order.classify(&flow_attributes(user, info)) else { return Admission::Exempt };
+            let Some(class) = table.classifier.classify(&flow_attributes(user, info)) else { return Admission::Exempt };
             let Some(level) = class.limited else { return Admission::Exempt };
 
-            let mut configured = self.pool.configured(&table.order);
+            let mut configured = self.pool.configured(&table.classifier);
             if let Some(seat) = configured.seats.take(level) {
                 return Admission::Seated(SeatGuard {
                     pool: self.pool.clone(),
                     seat: Some(seat),
-                    since: Instant::now(),
+                    acquired_at: Instant::now(),
                 });
             }
 
             let (sender, receiver) = oneshot::channel();
             let flow = self.pool.hasher.hash_one((&class.schema.name, class.flow));
             match configured.seats.enqueue(level, flow, sender) {
-                Ok(place) => Admission::Queued(QueuedRequest { pool: self.pool.clone(), place, receiver }),
+                Ok(position) => Admission::Queued(QueuedRequest { pool: self.pool.clone(), position, receiver }),
                 Err(_) => Admission::Rejected,
             }
         })
@@ -293,17 +291,17 @@ mod tests {
         let mut table = Table::default();
         table.apply("prioritylevelconfigurations/global-default", Some(level.to_string().as_bytes()));
         table.apply("flowschemas/global-default", Some(schema.to_string().as_bytes()));
-        let order = table.order.clone();
+        let order = table.classifier.clone();
         // One seat for each of the two levels, and none is lent.
         let level = order.limits(1).iter().position(|(name, _)| name == "global-default").unwrap();
         let wait = || {
             let (sender, receiver) = oneshot::channel();
-            let place = fairness.pool.configured(&order).seats.enqueue(level, 0, sender).unwrap();
-            QueuedRequest { pool: fairness.pool.clone(), place, receiver }
+            let position = fairness.pool.configured(&order).seats.enqueue(level, 0, sender).unwrap();
+            QueuedRequest { pool: fairness.pool.clone(), position, receiver }
         };
         let mut first = Vec::new();
         while let Some(seat) = fairness.pool.configured(&order).seats.take(level) {
-            first.push(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat), since: Instant::now() });
+            first.push(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat), acquired_at: Instant::now() });
         }
         let (gone, told_and_gone, last) = (wait(), wait(), wait());
         drop(gone);
@@ -346,9 +344,9 @@ mod tests {
 
         let before = cpu_time();
         for _ in 0..2000 {
-            let level = table.order.classify(&flow_attributes).and_then(|class| class.limited).unwrap();
-            let seat = fairness.pool.configured(&table.order).seats.take(level);
-            drop(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat.unwrap()), since: Instant::now() });
+            let level = table.classifier.classify(&flow_attributes).and_then(|class| class.limited).unwrap();
+            let seat = fairness.pool.configured(&table.classifier).seats.take(level);
+            drop(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat.unwrap()), acquired_at: Instant::now() });
         }
 
         let cost = (cpu_time() - before) / 2000;

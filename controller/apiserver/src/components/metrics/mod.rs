@@ -111,9 +111,10 @@ fn upstream_verb(verb: &str) -> &str {
 /// The labels of the latency objective, for requests to known resources that are neither watches nor streams.
 fn sli_labels(kinds: &Registry, info: &RequestInfo) -> Option<Labels> {
     let kind = kinds.by_resource(&info.group, &info.version, &info.resource).filter(|_| info.is_resource)?;
-    let sub = info.subresource.as_str();
-    let is_stream = info.verb == "watch" || matches!(sub, "exec" | "attach" | "portforward" | "proxy" | "log");
-    if is_stream || !VERBS.contains(&info.verb.as_str()) || !sub.is_empty() && kind.subresource(sub).is_none() {
+    let subresource = info.subresource.as_str();
+    let is_stream = info.verb == "watch" || matches!(subresource, "exec" | "attach" | "portforward" | "proxy" | "log");
+    let is_unknown_subresource = !subresource.is_empty() && kind.subresource(subresource).is_none();
+    if is_stream || !VERBS.contains(&info.verb.as_str()) || is_unknown_subresource {
         return None;
     }
 
@@ -126,7 +127,7 @@ fn sli_labels(kinds: &Registry, info: &RequestInfo) -> Option<Labels> {
         ("group", &info.group),
         ("resource", &info.resource),
         ("scope", scope),
-        ("subresource", sub),
+        ("subresource", subresource),
         ("verb", &upstream_verb(&info.verb).to_ascii_uppercase()),
         ("version", &info.version),
     ]))
@@ -138,11 +139,11 @@ impl Metrics {
     }
 
     /// Records the end of a request to the Kubernetes API.
-    pub fn end_request(&self, kinds: &Registry, info: &RequestInfo, code: u16, took: Duration) {
+    pub fn end_request(&self, kinds: &Registry, info: &RequestInfo, code: u16, latency: Duration) {
         let (verb, resource) = labels(kinds, info);
-        self.end(verb, &resource, code, took);
+        self.end(verb, &resource, code, latency);
         if let Some(labels) = sli_labels(kinds, info) {
-            self.sli_durations.get_or_create(&labels).observe(took.as_secs_f64());
+            self.sli_durations.get_or_create(&labels).observe(latency.as_secs_f64());
             // A PodDisruptionBudget also responds with 429.
             if matches!(code, 429 | 504) && info.subresource != "eviction" {
                 self.terminations.inc();
@@ -160,7 +161,7 @@ impl Metrics {
         self.inflight.inc();
     }
 
-    pub fn end(&self, verb: &str, resource: &str, code: u16, took: Duration) {
+    pub fn end(&self, verb: &str, resource: &str, code: u16, latency: Duration) {
         self.inflight.dec();
         // Clients can make up HTTP methods.
         let verb = if VERBS.contains(&verb) { verb } else { "other" };
@@ -175,7 +176,7 @@ impl Metrics {
             let labels =
                 vec![("verb", verb.to_ascii_uppercase()), ("resource", resource.into()), ("code", code.to_string())];
             self.requests.get_or_create(&labels).inc();
-            self.durations.get_or_create(&labels).observe(took.as_secs_f64());
+            self.durations.get_or_create(&labels).observe(latency.as_secs_f64());
         }
     }
 

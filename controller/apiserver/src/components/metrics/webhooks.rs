@@ -59,31 +59,31 @@ impl WebhookMetrics {
         }
     }
 
-    pub fn admission(&self, call: &AdmissionSample<'_>) {
-        let code = call.code.to_string();
-        let rejected = call.is_rejected.to_string();
-        let name = ("name", call.webhook);
-        let operation = ("operation", call.operation);
-        let step = ("type", call.step);
+    pub fn admission(&self, sample: &AdmissionSample<'_>) {
+        let code = sample.code.to_string();
+        let rejected = sample.is_rejected.to_string();
+        let name = ("name", sample.webhook);
+        let operation = ("operation", sample.operation);
+        let step = ("type", sample.step);
         let base_labels = [("code", code.as_str()), name, operation, ("rejected", &rejected), step];
 
-        self.admission_durations.get_or_create(&labels(&base_labels[1..])).observe(call.took.as_secs_f64());
+        self.admission_durations.get_or_create(&labels(&base_labels[1..])).observe(sample.took.as_secs_f64());
         self.admissions.get_or_create(&labels(&base_labels)).inc();
 
-        if call.is_rejected {
-            let error = if call.is_call_error { "calling_webhook_error" } else { "no_error" };
+        if sample.is_rejected {
+            let error = if sample.is_call_error { "calling_webhook_error" } else { "no_error" };
             let labels = labels(&[("error_type", error), name, operation, ("rejection_code", &code), step]);
             self.rejections.get_or_create(&labels).inc();
-        } else if call.is_call_error {
+        } else if sample.is_call_error {
             self.failed_open.get_or_create(&labels(&[name, step])).inc();
         }
     }
 
     /// Records a conversion. `failure` is empty if it succeeded.
-    pub fn converted(&self, failure: &str, took: Duration) {
+    pub fn converted(&self, failure: &str, latency: Duration) {
         let result = if failure.is_empty() { "success" } else { "failure" };
         let labels = labels(&[("failure_type", failure), ("result", result)]);
-        self.conversion_durations.get_or_create(&labels).observe(took.as_secs_f64());
+        self.conversion_durations.get_or_create(&labels).observe(latency.as_secs_f64());
         self.conversions.get_or_create(&labels).inc();
     }
 }

@@ -33,10 +33,10 @@ pub fn build_document(kinds: &Registry, version: &str, dialect: Dialect) -> Valu
 
 /// The hash of each document, by path. A hash is only recomputed when the kinds in its document change.
 #[derive(Default)]
-pub struct OpenApiHashes(Mutex<BTreeMap<String, Hashed>>);
+pub struct OpenApiHashes(Mutex<BTreeMap<String, CachedHash>>);
 
 /// A hash and the kinds that it covers.
-struct Hashed {
+struct CachedHash {
     kinds: Vec<Arc<Kind>>,
     hash: String,
 }
@@ -52,14 +52,14 @@ impl OpenApiHashes {
         let is_same = |left: &[Arc<Kind>], right: &[Arc<Kind>]| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
-        let hashed = |(path, (version, served_kinds)): (String, (String, Vec<Arc<Kind>>))| {
-            if let Some(known) = cache.get(&path).filter(|known| is_same(&known.kinds, &served_kinds)) {
-                return (path, known.hash.clone());
+        let hash_document = |(path, (version, served_kinds)): (String, (String, Vec<Arc<Kind>>))| {
+            if let Some(cached) = cache.get(&path).filter(|cached| is_same(&cached.kinds, &served_kinds)) {
+                return (path, cached.hash.clone());
             }
             let hash = hash(build_document(kinds, &version, Dialect::V3).to_string().as_bytes());
-            cache.insert(path.clone(), Hashed { kinds: served_kinds, hash: hash.clone() });
+            cache.insert(path.clone(), CachedHash { kinds: served_kinds, hash: hash.clone() });
             (path, hash)
         };
-        by_path.into_iter().map(hashed).collect()
+        by_path.into_iter().map(hash_document).collect()
     }
 }

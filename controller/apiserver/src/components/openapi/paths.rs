@@ -20,26 +20,40 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
         let item = format!("{collection}/{{name}}");
 
         if kind.namespaced && kind.has_verb("list") {
-            add(&mut paths, &format!("{root}/{}", kind.plural), kind, &[("get", "list")], &path_kind_of(kind), false);
+            add_path(
+                &mut paths,
+                &format!("{root}/{}", kind.plural),
+                kind,
+                &[("get", "list")],
+                &path_kind_of(kind),
+                false,
+            );
         }
-        let on_collection = [("get", "list"), ("post", "create"), ("delete", "deletecollection")];
-        add(&mut paths, &collection, kind, &on_collection, &path_kind_of(kind), kind.namespaced);
-        let on_item = [("get", "get"), ("put", "update"), ("patch", "patch"), ("delete", "delete")];
-        add(&mut paths, &item, kind, &on_item, &path_kind_of(kind), kind.namespaced);
+        let collection_verbs = [("get", "list"), ("post", "create"), ("delete", "deletecollection")];
+        add_path(&mut paths, &collection, kind, &collection_verbs, &path_kind_of(kind), kind.namespaced);
+        let item_verbs = [("get", "get"), ("put", "update"), ("patch", "patch"), ("delete", "delete")];
+        add_path(&mut paths, &item, kind, &item_verbs, &path_kind_of(kind), kind.namespaced);
 
-        for sub in &kind.subresources {
-            let group = if sub.group.is_empty() { kind.group.clone() } else { sub.group.clone() };
-            let version = if sub.version.is_empty() { kind.version.clone() } else { sub.version.clone() };
-            let is_published = kinds.for_subresource(&group, &version, &sub.kind).is_some();
-            let path_kind = PathKind { group, version, kind: sub.kind.clone(), verbs: sub.verbs.clone(), is_published };
-            let path = format!("{item}/{}", sub.name);
-            if sub.name == "proxy" {
-                add(&mut paths, &path, kind, PROXY_METHODS, &path_kind, kind.namespaced);
-                add(&mut paths, &format!("{path}/{{path}}"), kind, PROXY_METHODS, &path_kind, kind.namespaced);
+        for subresource in &kind.subresources {
+            let group = if subresource.group.is_empty() { kind.group.clone() } else { subresource.group.clone() };
+            let version =
+                if subresource.version.is_empty() { kind.version.clone() } else { subresource.version.clone() };
+            let is_published = kinds.for_subresource(&group, &version, &subresource.kind).is_some();
+            let path_kind = PathKind {
+                group,
+                version,
+                kind: subresource.kind.clone(),
+                verbs: subresource.verbs.clone(),
+                is_published,
+            };
+            let path = format!("{item}/{}", subresource.name);
+            if subresource.name == "proxy" {
+                add_path(&mut paths, &path, kind, PROXY_METHODS, &path_kind, kind.namespaced);
+                add_path(&mut paths, &format!("{path}/{{path}}"), kind, PROXY_METHODS, &path_kind, kind.namespaced);
                 continue;
             }
             let verbs = [("get", "get"), ("put", "update"), ("patch", "patch"), ("post", "create")];
-            add(&mut paths, &path, kind, &verbs, &path_kind, kind.namespaced);
+            add_path(&mut paths, &path, kind, &verbs, &path_kind, kind.namespaced);
         }
     }
 
@@ -77,7 +91,14 @@ fn path_kind_of(kind: &Kind) -> PathKind {
     }
 }
 
-fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_kind: &PathKind, namespaced: bool) {
+fn add_path(
+    paths: &mut Map,
+    path: &str,
+    kind: &Kind,
+    verbs: &[(&str, &str)],
+    path_kind: &PathKind,
+    is_namespaced: bool,
+) {
     let mut operations = Map::new();
     for (method, verb) in verbs.iter().filter(|(_, verb)| path_kind.verbs.iter().any(|supported| supported == verb)) {
         let mut operation = operation(path, kind, method, verb, path_kind);
@@ -99,7 +120,7 @@ fn add(paths: &mut Map, path: &str, kind: &Kind, verbs: &[(&str, &str)], path_ki
     if path.contains("{path}") {
         parameters.push(path_parameter("path", "path to the proxied resource"));
     }
-    if namespaced {
+    if is_namespaced {
         parameters.push(path_parameter("namespace", "namespace of the object"));
     }
     if !parameters.is_empty() {
@@ -127,7 +148,7 @@ fn query_parameter(name: &str) -> Value {
 }
 
 /// The operation of a stream or proxy path.
-fn connect(path: &str, kind: &Kind, method: &str, path_kind: &PathKind) -> Value {
+fn connect_operation(path: &str, kind: &Kind, method: &str, path_kind: &PathKind) -> Value {
     let parameters: &[&str] = match path.rsplit('/').next() {
         Some("log") => &["container", "follow", "limitBytes", "previous", "sinceSeconds", "tailLines", "timestamps"],
         Some("exec") => &["command", "container", "stderr", "stdin", "stdout", "tty"],
@@ -135,11 +156,11 @@ fn connect(path: &str, kind: &Kind, method: &str, path_kind: &PathKind) -> Value
         Some("portforward") => &["ports"],
         _ => &[],
     };
-    let (action, words) =
+    let (action, id_prefixes) =
         if path.ends_with("}/log") { ("get", ("read", "")) } else { ("connect", ("connect", method)) };
     json!({
-        "operationId": id(words, path, kind),
-        "parameters": parameters.iter().map(|p| query_parameter(p)).collect::<Vec<_>>(),
+        "operationId": operation_id(id_prefixes, path, kind),
+        "parameters": parameters.iter().map(|name| query_parameter(name)).collect::<Vec<_>>(),
         "tags": [tag(kind)],
         "responses": {"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}},
         "x-kubernetes-action": action,
@@ -151,19 +172,19 @@ fn connect(path: &str, kind: &Kind, method: &str, path_kind: &PathKind) -> Value
 fn tag(kind: &Kind) -> String {
     let group = if kind.group.is_empty() { "core" } else { kind.group.trim_end_matches(".k8s.io") };
     let mut words = group.split(['.', '-']);
-    format!("{}{}_{}", words.next().unwrap_or_default(), words.map(capital).collect::<String>(), kind.version)
+    format!("{}{}_{}", words.next().unwrap_or_default(), words.map(capitalize).collect::<String>(), kind.version)
 }
 
 /// An operation ID such as `deleteCoreV1CollectionNamespacedPod`, from the words before and after the group.
-fn id((before, after): (&str, &str), path: &str, kind: &Kind) -> String {
-    let group: String = tag(kind).split('_').map(capital).collect();
-    let (scope, end) = if path.contains("{namespace}") {
+fn operation_id((before, after): (&str, &str), path: &str, kind: &Kind) -> String {
+    let group: String = tag(kind).split('_').map(capitalize).collect();
+    let (scope, suffix) = if path.contains("{namespace}") {
         ("Namespaced", "")
     } else {
         ("", if kind.namespaced { "ForAllNamespaces" } else { "" })
     };
-    let sub = capital(&path.split_once("{name}/").unwrap_or_default().1.replace("{path}", "WithPath"));
-    format!("{before}{group}{}{scope}{}{sub}{end}", capital(after), kind.kind)
+    let subresource = capitalize(&path.split_once("{name}/").unwrap_or_default().1.replace("{path}", "WithPath"));
+    format!("{before}{group}{}{scope}{}{subresource}{suffix}", capitalize(after), kind.kind)
 }
 
 /// A generated client only decodes responses whose codes are listed here.
@@ -181,10 +202,10 @@ fn responses(verb: &str, object: &Value) -> Value {
 
 fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &PathKind) -> Value {
     if !path_kind.is_published || path.ends_with("{name}/log") {
-        return connect(path, kind, method, path_kind);
+        return connect_operation(path, kind, method, path_kind);
     }
 
-    let list = [
+    let list_parameters = [
         "allowWatchBookmarks",
         "continue",
         "fieldSelector",
@@ -197,7 +218,7 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
         "watch",
     ];
     let parameters: &[&str] = match verb {
-        "list" => &list,
+        "list" => &list_parameters,
         "create" | "update" => &["dryRun", "fieldManager", "fieldValidation"],
         "patch" => &["dryRun", "fieldManager", "fieldValidation", "force"],
         "delete" => &["dryRun", "gracePeriodSeconds", "propagationPolicy"],
@@ -211,16 +232,16 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &Path
     };
     let reference = json!({"$ref": format!("#/components/schemas/{schema}")});
 
-    let words = match verb {
+    let id_prefixes = match verb {
         "get" => ("read", ""),
         "update" => ("replace", ""),
         "deletecollection" => ("delete", "collection"),
         verb => (verb, ""),
     };
     let mut operation = json!({
-        "operationId": id(words, path, kind),
+        "operationId": operation_id(id_prefixes, path, kind),
         "tags": [tag(kind)],
-        "parameters": parameters.iter().map(|p| query_parameter(p)).collect::<Vec<_>>(),
+        "parameters": parameters.iter().map(|name| query_parameter(name)).collect::<Vec<_>>(),
         "responses": responses(verb, &reference),
         "x-kubernetes-action": action(method, verb),
         "x-kubernetes-group-version-kind": {"group": path_kind.group, "version": path_kind.version, "kind": path_kind.kind},
@@ -257,9 +278,9 @@ fn action<'a>(method: &str, verb: &'a str) -> &'a str {
     }
 }
 
-fn capital(part: &str) -> String {
-    let clean: String = part.chars().filter(char::is_ascii_alphanumeric).collect();
-    let mut chars = clean.chars();
+fn capitalize(part: &str) -> String {
+    let alphanumeric: String = part.chars().filter(char::is_ascii_alphanumeric).collect();
+    let mut chars = alphanumeric.chars();
     chars.next().map(|first| first.to_ascii_uppercase().to_string() + chars.as_str()).unwrap_or_default()
 }
 

@@ -39,8 +39,8 @@ impl Index for Table {
         let object: Option<Value> = object.and_then(|bytes| skiff_json::from_slice(bytes).ok());
         let Some(object) = object else { return drop(self.0.remove(name)) };
         // The default range does not need a Ready condition.
-        let is_open = !meta::is_being_deleted(&object) && (name == DEFAULT_NAME || is_ready(&object));
-        self.0.insert(name.into(), (ranges(&object), is_open));
+        let is_allocatable = !meta::is_being_deleted(&object) && (name == DEFAULT_NAME || is_ready(&object));
+        self.0.insert(name.into(), (ranges(&object), is_allocatable));
     }
 }
 
@@ -60,8 +60,9 @@ pub(super) fn joined<'t>(
 
 impl Table {
     pub(super) fn allocatable(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {
-        let configured = if self.0.get(DEFAULT_NAME).is_none_or(|(_, is_open)| *is_open) { configured } else { &[] };
-        joined(configured, self.0.values().filter(|(_, is_open)| *is_open))
+        let configured =
+            if self.0.get(DEFAULT_NAME).is_none_or(|(_, is_allocatable)| *is_allocatable) { configured } else { &[] };
+        joined(configured, self.0.values().filter(|(_, is_allocatable)| *is_allocatable))
     }
 
     pub(super) fn known(&self, configured: &[ServiceCidr]) -> Vec<ServiceCidr> {

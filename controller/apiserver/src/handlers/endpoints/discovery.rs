@@ -34,20 +34,25 @@ fn groups(kinds: &Registry) -> Vec<(String, Vec<String>)> {
 /// The local and aggregated groups, ordered by priority.
 fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, Vec<String>)> {
     let mut groups = groups(kinds);
-    let mut others: Vec<&ApiService> = extensions.iter().map(|other| &*other.service).collect();
-    others.sort_by_key(|other| (Reverse(other.group_priority), other.group.clone(), Reverse(other.version_priority)));
+    let mut services: Vec<&ApiService> = extensions.iter().map(|extension| &*extension.service).collect();
+    services.sort_by_key(|service| {
+        (Reverse(service.group_priority), service.group.clone(), Reverse(service.version_priority))
+    });
     let priority = |group: &str| {
-        let other = others.iter().find(|other| other.group == group);
-        other.map_or_else(|| aggregation::priority(group), |other| other.group_priority)
+        let service = services.iter().find(|service| service.group == group);
+        service.map_or_else(|| aggregation::priority(group), |service| service.group_priority)
     };
 
-    for other in &others {
-        match groups.iter_mut().find(|(group, _)| *group == other.group) {
-            Some((_, versions)) if versions.contains(&other.version) => {}
-            Some((_, versions)) => versions.push(other.version.clone()),
+    for service in &services {
+        match groups.iter_mut().find(|(group, _)| *group == service.group) {
+            Some((_, versions)) if versions.contains(&service.version) => {}
+            Some((_, versions)) => versions.push(service.version.clone()),
             None => {
-                let lower = groups.iter().position(|(group, _)| priority(group) < other.group_priority);
-                groups.insert(lower.unwrap_or(groups.len()), (other.group.clone(), vec![other.version.clone()]));
+                let insert_index = groups.iter().position(|(group, _)| priority(group) < service.group_priority);
+                groups.insert(
+                    insert_index.unwrap_or(groups.len()),
+                    (service.group.clone(), vec![service.version.clone()]),
+                );
             }
         }
     }
@@ -98,10 +103,10 @@ fn api_versions(kinds: &Registry, address: &str) -> Value {
     })
 }
 
-fn group_document(group: &str, versions: &[String], typed: bool) -> Value {
+fn group_document(group: &str, versions: &[String], has_type_meta: bool) -> Value {
     let entry = |version: &String| json!({"groupVersion": format!("{group}/{version}"), "version": version});
     let mut document = json!({});
-    if typed {
+    if has_type_meta {
         document["kind"] = json!("APIGroup");
         document["apiVersion"] = json!("v1");
     }
@@ -121,13 +126,13 @@ fn group_list(kinds: &Registry, extensions: &[AggregatedGroup]) -> Value {
 }
 
 fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: &str) -> Result<Response, Status> {
-    let list = kinds_of(kinds, group, version);
-    if list.is_empty() {
+    let served_kinds = kinds_of(kinds, group, version);
+    if served_kinds.is_empty() {
         return Err(Status::no_such_resource());
     }
 
     let mut entries = Vec::new();
-    for kind in list {
+    for kind in served_kinds {
         let mut entry = json!({
             "name": kind.plural,
             "singularName": kind.singular,
@@ -146,17 +151,17 @@ fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: 
         }
         entries.push(entry);
 
-        for sub in &kind.subresources {
+        for subresource in &kind.subresources {
             let mut entry = json!({
-                "name": format!("{}/{}", kind.plural, sub.name),
+                "name": format!("{}/{}", kind.plural, subresource.name),
                 "singularName": "",
                 "namespaced": kind.namespaced,
-                "kind": sub.kind,
-                "verbs": sub.verbs,
+                "kind": subresource.kind,
+                "verbs": subresource.verbs,
             });
-            if !sub.group.is_empty() {
-                entry["group"] = json!(sub.group);
-                entry["version"] = json!(sub.version);
+            if !subresource.group.is_empty() {
+                entry["group"] = json!(subresource.group);
+                entry["version"] = json!(subresource.version);
             }
             entries.push(entry);
         }
@@ -174,10 +179,11 @@ fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: 
 
 /// A group version with its resources. It is marked `Stale` if its server does not respond.
 fn version_entry(kinds: &Registry, extensions: &[AggregatedGroup], group: &str, version: &str) -> Value {
-    let other = extensions.iter().find(|other| other.service.group == group && other.service.version == version);
+    let extension =
+        extensions.iter().find(|extension| extension.service.group == group && extension.service.version == version);
     let entry =
         |resources: Value, freshness: &str| json!({"version": version, "resources": resources, "freshness": freshness});
-    match other.map(|other| other.document.as_ref()) {
+    match extension.map(|extension| extension.document.as_ref()) {
         Some(Some(document)) => entry(json!(document.resources), "Current"),
         Some(None) => entry(json!([]), "Stale"),
         None => {
@@ -191,46 +197,46 @@ fn aggregated_discovery(
     kinds: &Registry,
     extensions: &[AggregatedGroup],
     request: &PathRequest<'_>,
-    core: bool,
-    beta: bool,
+    is_core: bool,
+    is_beta: bool,
 ) -> Response {
     let mut items = Vec::new();
-    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(name, _)| name.is_empty() == core) {
+    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(name, _)| name.is_empty() == is_core) {
         let versions: Vec<Value> =
             versions.iter().map(|version| version_entry(kinds, extensions, &group, version)).collect();
-        let metadata = if core { json!({}) } else { json!({"name": group}) };
+        let metadata = if is_core { json!({}) } else { json!({"name": group}) };
         items.push(json!({"metadata": metadata, "versions": versions}));
     }
 
-    let version = if beta { "v2beta1" } else { "v2" };
+    let version = if is_beta { "v2beta1" } else { "v2" };
     let document = json!({
         "kind": "APIGroupDiscoveryList",
         "apiVersion": format!("apidiscovery.k8s.io/{version}"),
         "metadata": {},
         "items": items,
     });
-    let text = document.to_string().into_bytes();
+    let body = document.to_string().into_bytes();
 
     // Clients cache these documents and revalidate them by ETag.
-    let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
-    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
+    let etag = format!("\"{}\"", hex::encode(Sha256::digest(&body)));
+    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(etag.as_str());
     let mut response = if is_cached {
-        let mut empty = Response::default();
-        *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
-        empty
+        let mut not_modified = Response::default();
+        *not_modified.status_mut() = http::StatusCode::NOT_MODIFIED;
+        not_modified
     } else {
-        respond::document(200, text, ResponseFormat { format: Format::Json, ..Default::default() })
+        respond::document(200, body, ResponseFormat { format: Format::Json, ..Default::default() })
     };
 
-    let media = if beta {
+    let media = if is_beta {
         "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList"
     } else {
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     };
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
     response.headers_mut().insert(http::header::VARY, HeaderValue::from_static("Accept"));
-    if let Ok(tag) = HeaderValue::from_str(&tag) {
-        response.headers_mut().insert(ETAG, tag);
+    if let Ok(etag) = HeaderValue::from_str(&etag) {
+        response.headers_mut().insert(ETAG, etag);
     }
 
     response
@@ -252,18 +258,22 @@ fn aggregated_resource(kind: &Kind) -> Value {
         entry["categories"] = json!(kind.categories);
     }
     if !kind.subresources.is_empty() {
-        let subs: Vec<Value> = kind
+        let subresources: Vec<Value> = kind
             .subresources
             .iter()
-            .map(|sub| {
+            .map(|subresource| {
                 json!({
-                    "subresource": sub.name,
-                    "responseKind": {"group": sub.group, "version": sub.version, "kind": sub.kind},
-                    "verbs": sub.verbs,
+                    "subresource": subresource.name,
+                    "responseKind": {
+                        "group": subresource.group,
+                        "version": subresource.version,
+                        "kind": subresource.kind,
+                    },
+                    "verbs": subresource.verbs,
                 })
             })
             .collect();
-        entry["subresources"] = json!(subs);
+        entry["subresources"] = json!(subresources);
     }
 
     entry

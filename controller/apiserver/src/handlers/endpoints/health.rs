@@ -23,17 +23,17 @@ pub fn checks(root: &str) -> &'static [&'static str] {
     }
 }
 
-fn passes(state: &State, check: &str) -> Result<(), String> {
+fn run_check(state: &State, check: &str) -> Result<(), String> {
     let store = state.store.store();
-    let unless = |is_healthy: bool, reason: &str| if is_healthy { Ok(()) } else { Err(reason.to_owned()) };
+    let require = |is_healthy: bool, reason: &str| if is_healthy { Ok(()) } else { Err(reason.to_owned()) };
     match check {
         // The response itself is the result.
         "ping" => Ok(()),
-        "log" => unless(log_blocked_for() < LOG_BLOCKED_MAX, "writes to the log are blocked"),
+        "log" => require(log_blocked_for() < LOG_BLOCKED_MAX, "writes to the log are blocked"),
         "etcd" => {
             store.failure().borrow().as_ref().map_or(Ok(()), |detail| Err(format!("the store has stopped: {detail}")))
         }
-        "informer-sync" => unless(
+        "informer-sync" => require(
             state.authorizer.policy.is_synced()
                 && state.authorizer.pods.is_synced()
                 && state.admission.webhooks.is_synced()
@@ -41,10 +41,10 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
             "the caches of roles, pods, webhooks and CRDs are not loaded yet",
         ),
         "poststarthook/rbac/bootstrap-roles" => {
-            unless(state.ready.load(Ordering::Acquire), "the default roles are not created yet")
+            require(state.ready.load(Ordering::Acquire), "the default roles are not created yet")
         }
-        "shutdown" => unless(!*store.stopped().borrow(), "the server is shutting down"),
-        "store" => unless(store.leadership().borrow().leader.is_some(), "the store has no leader"),
+        "shutdown" => require(!*store.stopped().borrow(), "the server is shutting down"),
+        "store" => require(store.leadership().borrow().leader.is_some(), "the store has no leader"),
         "store-space" => store.out_of_space_reason().map_or(Ok(()), |detail| Err(detail.to_owned())),
         _ => Err("unknown check".into()),
     }
@@ -53,19 +53,19 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
 /// How long the oldest attempt to lock the log's stream has waited. A writer holds that lock while its pipe is full.
 fn log_blocked_for() -> Duration {
     static WAITING_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
-    let waiting = || WAITING_SINCE.lock();
+    let lock_start_time = || WAITING_SINCE.lock();
 
-    let mut since = waiting();
-    if since.is_none() {
+    let mut started_at = lock_start_time();
+    if started_at.is_none() {
         // Not a blocking task, which its runtime can cancel before it has reset the time.
         let attempt = std::thread::Builder::new().spawn(move || {
             drop(std::io::stderr().lock());
-            *waiting() = None;
+            *lock_start_time() = None;
         });
-        *since = attempt.is_ok().then(Instant::now);
+        *started_at = attempt.is_ok().then(Instant::now);
     }
 
-    since.map_or(Duration::ZERO, |since| since.elapsed())
+    started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed())
 }
 
 /// The result of every check now, as a gauge.
@@ -73,27 +73,27 @@ pub fn metrics(state: &State) -> String {
     let all_checks =
         ["healthz", "livez", "readyz"].into_iter().flat_map(|root| checks(root).iter().map(move |check| (root, check)));
     let series = all_checks
-        .map(|(root, check)| (labels(&[("name", check), ("type", root)]), f64::from(passes(state, check).is_ok())));
+        .map(|(root, check)| (labels(&[("name", check), ("type", root)]), f64::from(run_check(state, check).is_ok())));
     metrics::family("kubernetes_healthcheck", "Whether a health check passes.", series)
 }
 
-pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str) -> Response {
-    let text = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
+pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, check_name: &str) -> Response {
+    let text_response = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
     let all_checks = checks(root);
     // Only readiness depends on the store's leader.
-    let relevant: &[&str] = if below.is_empty() { all_checks } else { &[below] };
-    if !below.is_empty() && !all_checks.contains(&below) {
+    let selected_checks: &[&str] = if check_name.is_empty() { all_checks } else { &[check_name] };
+    if !check_name.is_empty() && !all_checks.contains(&check_name) {
         return not_found_page();
     }
 
     let mut report = String::new();
     let mut failed = Vec::new();
-    for check in relevant {
+    for check in selected_checks {
         if request.query.all("exclude").any(|excluded| excluded == *check) {
             let _ = writeln!(report, "[+]{check} excluded: ok");
             continue;
         }
-        match passes(state, check) {
+        match run_check(state, check) {
             Ok(()) => {
                 let _ = writeln!(report, "[+]{check} ok");
             }
@@ -106,11 +106,11 @@ pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str)
 
     if !failed.is_empty() {
         let _ = writeln!(report, "{root} check failed");
-        return text(500, report);
+        return text_response(500, report);
     }
-    if below.is_empty() && request.query.has("verbose") {
+    if check_name.is_empty() && request.query.has("verbose") {
         let _ = writeln!(report, "{root} check passed");
-        return text(200, report);
+        return text_response(200, report);
     }
-    text(200, "ok".into())
+    text_response(200, "ok".into())
 }

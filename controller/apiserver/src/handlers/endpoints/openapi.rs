@@ -29,36 +29,36 @@ pub fn v3(
         for (path, hash) in &state.openapi.of(&kinds, None) {
             paths.insert(path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")}));
         }
-        for other in aggregated {
-            if let Some(place) = other.document.as_ref().and_then(|document| document.openapi.as_ref()) {
-                let path = other.service.path().trim_start_matches('/').to_owned();
-                paths.insert(path, json!({"serverRelativeURL": place}));
+        for group in aggregated {
+            if let Some(url) = group.document.as_ref().and_then(|document| document.openapi.as_ref()) {
+                let path = group.service.path().trim_start_matches('/').to_owned();
+                paths.insert(path, json!({"serverRelativeURL": url}));
             }
         }
         return request.json(&json!({"paths": paths}));
     }
 
     let Some((version, _)) = documents(&kinds).remove(path) else {
-        let mut empty = Response::default();
-        *empty.status_mut() = http::StatusCode::NOT_FOUND;
-        return Ok(empty);
+        let mut not_found = Response::default();
+        *not_found.status_mut() = http::StatusCode::NOT_FOUND;
+        return Ok(not_found);
     };
 
     let hashes = state.openapi.of(&kinds, Some(path));
-    let current = hashes.get(path).map(String::as_str).unwrap_or_default();
+    let current_hash = hashes.get(path).map(String::as_str).unwrap_or_default();
     let requested_hash = request.query.text("hash");
-    if !requested_hash.is_empty() && requested_hash != current {
+    if !requested_hash.is_empty() && requested_hash != current_hash {
         let mut response = respond::response(301, "application/json", Vec::new());
-        set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
+        set_header(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current_hash}"));
         return Ok(response);
     }
 
-    let mut response = respond_with_etag(request, current, || {
+    let mut response = respond_with_etag(request, current_hash, || {
         ("application/json", build_document(&kinds, &version, Dialect::V3).to_string().into_bytes())
     });
     if !requested_hash.is_empty() {
         // A response that is addressed by its hash can be cached forever.
-        set(&mut response, CACHE_CONTROL, "public, immutable");
+        set_header(&mut response, CACHE_CONTROL, "public, immutable");
     }
     Ok(response)
 }
@@ -67,61 +67,68 @@ pub fn v3(
 pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGroup]) -> Result<Response, Status> {
     let kinds = state.kinds();
     let is_protobuf = |media: &str| openapi_proto::MEDIA_TYPES.contains(&media);
-    let first = request
+    let preferred_media = request
         .accept()
         .split(',')
         .map(media::essence)
         .find(|media| is_protobuf(media) || matches!(*media, "application/json" | "application/*" | "*/*"));
-    let proto = match first {
+    let use_protobuf = match preferred_media {
         Some(media) => is_protobuf(media),
         None if request.accept().is_empty() => false,
         None => {
             let mut not_acceptable = respond::response(406, "application/json", Vec::new());
-            set(&mut not_acceptable, VARY, "Accept");
+            set_header(&mut not_acceptable, VARY, "Accept");
             return Ok(not_acceptable);
         }
     };
 
     // The ETag is derived from the hashes of the source documents.
     let local_tags: String = state.openapi.of(&kinds, None).values().map(String::as_str).collect();
-    let others = || aggregated.iter().filter_map(|other| other.document.as_ref());
-    let aggregated_tags: String = others().map(|document| document.tag.as_str()).collect();
-    let tag = hash(format!("{proto}{local_tags}{aggregated_tags}").as_bytes());
+    let aggregated_documents = || aggregated.iter().filter_map(|group| group.document.as_ref());
+    let aggregated_tags: String = aggregated_documents().map(|document| document.tag.as_str()).collect();
+    let etag = hash(format!("{use_protobuf}{local_tags}{aggregated_tags}").as_bytes());
 
-    let mut response = respond_with_etag(request, &tag, || {
+    let mut response = respond_with_etag(request, &etag, || {
         let mut document = openapi_v2::from_v3(
             documents(&kinds).values().map(|(version, _)| build_document(&kinds, version, Dialect::V2)),
         );
-        openapi_v2::join(&mut document, others().map(|other| &other.openapi_v2));
-        if proto {
+        openapi_v2::join(
+            &mut document,
+            aggregated_documents().map(|aggregated_document| &aggregated_document.openapi_v2),
+        );
+        if use_protobuf {
             (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document))
         } else {
             ("application/json", document.to_string().into_bytes())
         }
     });
-    set(&mut response, VARY, "Accept");
+    set_header(&mut response, VARY, "Accept");
     Ok(response)
 }
 
-/// Responds with the result of `make` and an ETag, or with 304 if the client's ETag matches.
-fn respond_with_etag(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
-    let tag = format!("\"{tag}\"");
-    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(tag.as_str());
+/// Responds with the result of `build_body` and an ETag, or with 304 if the client's ETag matches.
+fn respond_with_etag(
+    request: &PathRequest<'_>,
+    etag: &str,
+    build_body: impl FnOnce() -> (&'static str, Vec<u8>),
+) -> Response {
+    let etag = format!("\"{etag}\"");
+    let is_cached = request.headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) == Some(etag.as_str());
 
     let mut response = if is_cached {
-        let mut unchanged = Response::default();
-        *unchanged.status_mut() = http::StatusCode::NOT_MODIFIED;
-        unchanged
+        let mut not_modified = Response::default();
+        *not_modified.status_mut() = http::StatusCode::NOT_MODIFIED;
+        not_modified
     } else {
-        let (media, body) = make();
+        let (media, body) = build_body();
         respond::response(200, media, body)
     };
 
-    set(&mut response, ETAG, &tag);
+    set_header(&mut response, ETAG, &etag);
     response
 }
 
-fn set(response: &mut Response, name: HeaderName, value: &str) {
+fn set_header(response: &mut Response, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }

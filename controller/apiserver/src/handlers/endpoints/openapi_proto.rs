@@ -102,9 +102,9 @@ impl Message {
     }
 }
 
-fn for_each_member(value: &Value, mut act: impl FnMut(&str, &Value)) {
+fn for_each_member(value: &Value, mut visit: impl FnMut(&str, &Value)) {
     for (name, member) in value.as_object().into_iter().flat_map(Map::iter) {
-        act(name, member);
+        visit(name, member);
     }
 }
 
@@ -141,8 +141,8 @@ fn path_item(out: &mut Message, item: &Value) {
     for (field, method) in
         [(2, "get"), (3, "put"), (4, "post"), (5, "delete"), (6, "options"), (7, "head"), (8, "patch")]
     {
-        if let Some(found) = item.get(method) {
-            out.message(field, |message| operation(message, found));
+        if let Some(source) = item.get(method) {
+            out.message(field, |message| operation(message, source));
         }
     }
     parameters(out, 9, &item["parameters"]);
@@ -176,7 +176,7 @@ fn parameters(out: &mut Message, field: u64, list: &Value) {
 }
 
 fn parameter(out: &mut Message, source: &Value) {
-    let head = |message: &mut Message| {
+    let write_common_fields = |message: &mut Message| {
         message.flag(1, &source["required"]);
         message.text(2, &source["in"]);
         message.text(3, &source["description"]);
@@ -192,13 +192,13 @@ fn parameter(out: &mut Message, source: &Value) {
         }),
         Some("path") => out.message(2, |non_body| {
             non_body.message(4, |message| {
-                head(message);
+                write_common_fields(message);
                 message.text(5, &source["type"]);
             });
         }),
         _ => out.message(2, |non_body| {
             non_body.message(3, |message| {
-                head(message);
+                write_common_fields(message);
                 message.text(6, &source["type"]);
             });
         }),

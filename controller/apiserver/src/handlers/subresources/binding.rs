@@ -52,7 +52,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
             return Err(Status::not_found("", "pods", &name));
         };
         let old = current.decode();
-        let new = bound(&old, &binding, &target, state.now())?;
+        let new = bind_pod(&old, &binding, &target, state.now())?;
 
         if call.dry_run() {
             return Ok(Reply::success(Status::success(201)));
@@ -72,7 +72,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 }
 
 /// The pod after binding. No field manager is recorded, because a binding is not a field write.
-fn bound(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<Value, Status> {
+fn bind_pod(old: &Value, binding: &Value, target: &str, now: Timestamp) -> Result<Value, Status> {
     let name = meta::name(old);
     let conflict = |detail: String| Err(Status::conflict("", "pods/binding", name, &detail));
     let uid = meta::uid(binding);

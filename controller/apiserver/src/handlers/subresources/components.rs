@@ -26,8 +26,8 @@ pub fn handle(state: &State, call: &Call) -> Result<Reply, Status> {
             return Err(call.not_found());
         }
         value = json!({"kind": "ComponentStatus", "apiVersion": "v1"});
-        if let (Value::Object(out), Value::Object(fields)) = (&mut value, store(state)) {
-            out.extend(fields);
+        if let (Value::Object(object), Value::Object(fields)) = (&mut value, store(state)) {
+            object.extend(fields);
         }
     }
     Ok(Reply::Value { code: 200, value })

@@ -47,7 +47,7 @@ pub async fn handle(state: &State, call: &mut Call, parts: &mut Parts) -> Result
 /// Parses the log options of the pod `name` from the query.
 fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     let mut errors = Vec::new();
-    let mut positive = |key: &str, minimum: i64| -> Result<Option<i64>, Status> {
+    let mut integer_at_least = |key: &str, minimum: i64| -> Result<Option<i64>, Status> {
         let value = query.integer(key)?;
         if let Some(value) = value.filter(|value| *value < minimum) {
             let detail = if minimum == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
@@ -56,9 +56,9 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
         Ok(value)
     };
 
-    let tail = positive("tailLines", 0)?;
-    let limit = positive("limitBytes", 1)?;
-    let since_seconds = positive("sinceSeconds", 1)?;
+    let tail = integer_at_least("tailLines", 0)?;
+    let limit = integer_at_least("limitBytes", 1)?;
+    let since_seconds = integer_at_least("sinceSeconds", 1)?;
     let since_time = since_time(query.text("sinceTime"))?;
     if since_seconds.is_some() && query.has("sinceTime") {
         errors.push(FieldError::forbidden("[]", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
@@ -76,7 +76,7 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
     }
 
     // On underflow, use the epoch, which includes all lines.
-    let ago = since_seconds.map(|seconds| {
+    let relative_since = since_seconds.map(|seconds| {
         Timestamp::now().checked_sub(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::UNIX_EPOCH)
     });
     Ok(LogOptions {
@@ -85,7 +85,7 @@ fn log_options(query: &Query, name: &str) -> Result<LogOptions, Status> {
         timestamps: query.flag("timestamps"),
         tail_lines: tail.and_then(|lines| u64::try_from(lines).ok()),
         limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
-        since: since_time.or(ago),
+        since: since_time.or(relative_since),
         stream: stream.to_string(),
     })
 }
@@ -96,9 +96,9 @@ fn since_time(text: &str) -> Result<Option<Timestamp>, Status> {
         return Ok(None);
     }
     let layout = "2006-01-02T15:04:05Z07:00";
-    let bad =
+    let parse_error =
         |_: jiff::Error| format!("parsing time {text:?} as {layout:?}: it is not a time such as 2026-01-02T03:04:05Z");
-    text.parse().map(Some).map_err(|error| Status::bad_request(bad(error)))
+    text.parse().map(Some).map_err(|error| Status::bad_request(parse_error(error)))
 }
 
 /// Checks the pod's status for a container that has run. Without a status, the node decides.
@@ -134,45 +134,48 @@ async fn log(state: &State, call: &Call) -> Result<Response, Status> {
     let node = meta::str_at(&pod, &["spec", "nodeName"]);
     if node.is_empty() {
         // The pod is not scheduled, so it has no log.
-        let mut empty = Response::default();
-        *empty.status_mut() = http::StatusCode::NO_CONTENT;
-        return Ok(empty);
+        let mut no_content = Response::default();
+        *no_content.status_mut() = http::StatusCode::NO_CONTENT;
+        return Ok(no_content);
     }
+
     check_has_log(&pod, &container, options.previous)?;
-    let nodes = keys::object_of("", "nodes", "", node);
-    if state.read_key(&nodes, Consistency::Local).await?.is_none() {
+    let node_key = keys::object_of("", "nodes", "", node);
+    if state.read_key(&node_key, Consistency::Local).await?.is_none() {
         return Err(Status::not_found("", "pods", node));
     }
+
     let request = NodeRequest::Logs { target: target(&pod, &container), options: options.clone() };
     let stream = state.dialer.nodes.open(node, request).await?;
-    let frames = futures_util::stream::unfold((stream, options.limit_bytes), |(mut stream, mut left)| async move {
-        if left == Some(0) {
-            return None;
-        }
-
-        loop {
-            let frame = stream.receive.recv().await?;
-            match frame.channel {
-                channel::STDOUT | channel::STDERR => {
-                    let mut data = frame.data;
-                    if let Some(left) = &mut left {
-                        let take = (*left).min(data.len() as u64);
-                        data.truncate(take as usize);
-                        *left -= take;
-                    }
-                    return Some((Ok::<_, std::io::Error>(data), (stream, left)));
-                }
-                channel::ERROR => {
-                    let status: Status = skiff_json::from_slice(&frame.data).ok()?;
-                    if status.status == "Success" {
-                        return None;
-                    }
-                    return Some((Ok(format!("{}\n", status.message).into()), (stream, Some(0))));
-                }
-                _ => {}
+    let frames =
+        futures_util::stream::unfold((stream, options.limit_bytes), |(mut stream, mut remaining_bytes)| async move {
+            if remaining_bytes == Some(0) {
+                return None;
             }
-        }
-    });
+
+            loop {
+                let frame = stream.receive.recv().await?;
+                match frame.channel {
+                    channel::STDOUT | channel::STDERR => {
+                        let mut data = frame.data;
+                        if let Some(remaining_bytes) = &mut remaining_bytes {
+                            let length = (*remaining_bytes).min(data.len() as u64);
+                            data.truncate(length as usize);
+                            *remaining_bytes -= length;
+                        }
+                        return Some((Ok::<_, std::io::Error>(data), (stream, remaining_bytes)));
+                    }
+                    channel::ERROR => {
+                        let status: Status = skiff_json::from_slice(&frame.data).ok()?;
+                        if status.status == "Success" {
+                            return None;
+                        }
+                        return Some((Ok(format!("{}\n", status.message).into()), (stream, Some(0))));
+                    }
+                    _ => {}
+                }
+            }
+        });
     Ok(respond::response(200, "text/plain", Body::from_stream(frames)))
 }
 

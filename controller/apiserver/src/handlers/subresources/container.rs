@@ -29,7 +29,7 @@ pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String)
 /// The target container: the named one, the only one, or the annotated default.
 pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     let name = meta::name(pod);
-    let named = call.query.text("container");
+    let requested = call.query.text("container");
     let lists = ["initContainers", "containers", "ephemeralContainers"];
     let names = |list: &str| -> Vec<String> {
         meta::list_at(pod, &["spec", list])
@@ -37,14 +37,15 @@ pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
             .map(|container| meta::str_at(container, &["name"]).to_string())
             .collect()
     };
-    if !named.is_empty() {
-        let is_known = lists.iter().any(|list| names(list).iter().any(|name| name == named));
+    if !requested.is_empty() {
+        let is_known = lists.iter().any(|list| names(list).iter().any(|name| name == requested));
         return if is_known {
-            Ok(named.to_string())
+            Ok(requested.to_string())
         } else {
-            Err(Status::bad_request(format!("container {named} is not valid for pod {name}")))
+            Err(Status::bad_request(format!("container {requested} is not valid for pod {name}")))
         };
     }
+
     let default = meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default();
     let containers = names("containers");
     if containers.iter().any(|name| name == default) {

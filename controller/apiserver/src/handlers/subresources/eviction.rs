@@ -38,8 +38,10 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
             FieldError::invalid(format!("deleteOptions.{unsafe_option}"), true, "can not be set for pod eviction");
         return Err(Status::invalid("policy", "Eviction", &name, &[error]));
     }
-    let in_body = meta::list_at(&body, &["dryRun"]);
-    if call.dry_run() && !in_body.is_empty() && !call.query.all("dryRun").eq(in_body.iter().filter_map(Value::as_str)) {
+    let body_dry_run = meta::list_at(&body, &["dryRun"]);
+    let differs_from_query =
+        !body_dry_run.is_empty() && !call.query.all("dryRun").eq(body_dry_run.iter().filter_map(Value::as_str));
+    if call.dry_run() && differs_from_query {
         return Err(Status::generic("the query and deleteOptions have different dryRun values; set only one of them"));
     }
     let delete_options = DeleteOptions::of_body(call, &body)?;
@@ -64,12 +66,12 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 /// Takes one allowed disruption from the PodDisruptionBudget that selects the pod.
 async fn check_budgets(state: &State, call: &Call, pod: &Value, dry_run: bool) -> Result<(), Status> {
     for _ in 0..ATTEMPTS_MAX {
-        let Some((key, revision, budget)) = budget_of(state, call, pod).await? else { return Ok(()) };
-        let Some(granted) = grant(&budget, pod, state.now())? else { return Ok(()) };
+        let Some(StoredBudget { key, revision, budget }) = budget_of(state, call, pod).await? else { return Ok(()) };
+        let Some(updated_budget) = grant(&budget, pod, state.now())? else { return Ok(()) };
         if dry_run {
             return Ok(());
         }
-        let value = Some(Stored::encode(&granted, "PodDisruptionBudget", "policy/v1"));
+        let value = Some(Stored::encode(&updated_budget, "PodDisruptionBudget", "policy/v1"));
         let write = Write { key, expected: revision, value, fence: call.fence, ..Default::default() };
         if let Committed::Done(_) = commit(state, write).await? {
             return Ok(());
@@ -78,8 +80,14 @@ async fn check_budgets(state: &State, call: &Call, pod: &Value, dry_run: bool) -
     Err(Status::too_many_requests("the disruption budget is being modified concurrently: try again", 1))
 }
 
-/// The one budget that selects the pod: its key, revision and value.
-async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(String, u64, Value)>, Status> {
+struct StoredBudget {
+    key: String,
+    revision: u64,
+    budget: Value,
+}
+
+/// The one PodDisruptionBudget that selects the pod.
+async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<StoredBudget>, Status> {
     let prefix = format!("{}{}/", keys::prefix_of("policy", "poddisruptionbudgets"), call.namespace());
 
     let mut matching = None;
@@ -97,7 +105,8 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
             ));
         }
-        matching = Some((String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision, budget));
+        let key = String::from_utf8_lossy(&kv.key).into_owned();
+        matching = Some(StoredBudget { key, revision: kv.mod_revision, budget });
     }
 
     Ok(matching)
@@ -105,9 +114,9 @@ async fn budget_of(state: &State, call: &Call, pod: &Value) -> Result<Option<(St
 
 /// The PodDisruptionBudget after this eviction; None if the eviction does not count against it.
 fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, Status> {
-    let number = |key: &str| meta::i64_at(budget, &["status", key]).unwrap_or(0);
-    let healthy = number("currentHealthy");
-    let desired = number("desiredHealthy");
+    let status_count = |key: &str| meta::i64_at(budget, &["status", key]).unwrap_or(0);
+    let healthy = status_count("currentHealthy");
+    let desired = status_count("desiredHealthy");
     let name = meta::name(budget);
     let reject = |message: String| {
         let text = "Cannot evict pod as it would violate the pod's disruption budget.";
@@ -118,30 +127,31 @@ fn grant(budget: &Value, pod: &Value, now: Timestamp) -> Result<Option<Value>, S
         status
     };
 
-    let ready = |condition: &Value| {
+    let is_ready_condition = |condition: &Value| {
         meta::str_at(condition, &["type"]) == "Ready" && meta::str_at(condition, &["status"]) == "True"
     };
-    let is_ready =
-        meta::list_at(pod, &["status", "conditions"]).iter().any(ready) && skiff_types::suspicion::label(pod).is_none();
+    let is_ready = meta::list_at(pod, &["status", "conditions"]).iter().any(is_ready_condition)
+        && skiff_types::suspicion::label(pod).is_none();
     // An unready pod can be evicted if enough others are healthy, or always, depending on the budget's policy.
-    let always = meta::str_at(budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
-    if !is_ready && (always || healthy >= desired && desired > 0) {
+    let allows_unhealthy = meta::str_at(budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
+    let has_enough_healthy = healthy >= desired && desired > 0;
+    if !is_ready && (allows_unhealthy || has_enough_healthy) {
         return Ok(None);
     }
 
-    if number("observedGeneration") < meta::generation(budget) {
+    if status_count("observedGeneration") < meta::generation(budget) {
         return Err(reject(format!("The disruption budget {name} is still being processed by the server.")));
     }
-    if number("disruptionsAllowed") <= 0 {
+    if status_count("disruptionsAllowed") <= 0 {
         let message = format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently");
         return Err(reject(message));
     }
 
-    let mut granted = budget.clone();
-    granted["status"]["disruptionsAllowed"] =
-        json!(number("disruptionsAllowed") - i64::from(!skiff_types::bug!("evictions_are_free")));
-    granted["status"]["disruptedPods"][meta::name(pod)] = json!(meta::format_time(now));
-    Ok(Some(granted))
+    let mut updated_budget = budget.clone();
+    updated_budget["status"]["disruptionsAllowed"] =
+        json!(status_count("disruptionsAllowed") - i64::from(!skiff_types::bug!("evictions_are_free")));
+    updated_budget["status"]["disruptedPods"][meta::name(pod)] = json!(meta::format_time(now));
+    Ok(Some(updated_budget))
 }
 
 /// Sets the pod's `DisruptionTarget` condition.

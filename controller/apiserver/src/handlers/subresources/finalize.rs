@@ -15,17 +15,17 @@ use skiff_types::meta;
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;
-    let mut sent = decode::object(call)?;
-    check_name(call, &sent)?;
-    defaults::apply_defaults(&call.kind, &mut sent);
+    let mut submitted = decode::object(call)?;
+    check_name(call, &submitted)?;
+    defaults::apply_defaults(&call.kind, &mut submitted);
 
-    let finalizers = sent.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
-    let version = sent.get("metadata").and_then(|metadata| metadata.get("resourceVersion")).cloned();
+    let finalizers = submitted.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
+    let version = submitted.get("metadata").and_then(|metadata| metadata.get("resourceVersion")).cloned();
     change(state, call, |call, old| {
-        let mut checked = sent.clone();
-        metadata::preserve_system_fields(&mut checked, old);
-        check_preconditions(call, &checked, old, meta::resource_version(old).parse().unwrap_or_default())?;
-        let errors = validate::finalize(&call.kind, &checked, old);
+        let mut candidate = submitted.clone();
+        metadata::preserve_system_fields(&mut candidate, old);
+        check_preconditions(call, &candidate, old, meta::resource_version(old).parse().unwrap_or_default())?;
+        let errors = validate::finalize(&call.kind, &candidate, old);
         if !errors.is_empty() {
             return Err(Status::invalid("", &call.kind.kind, call.name(), &errors));
         }

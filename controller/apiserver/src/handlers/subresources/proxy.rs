@@ -43,14 +43,14 @@ impl<'n> ProxyName<'n> {
             [scheme, name, port] => (scheme, name, port),
             _ => return None,
         };
-        let is_known = matches!(scheme, "" | "http" | "https") && !name.is_empty();
-        is_known.then_some(ProxyName { is_secure: scheme == "https", name, port })
+        let is_valid = matches!(scheme, "" | "http" | "https") && !name.is_empty();
+        is_valid.then_some(ProxyName { is_secure: scheme == "https", name, port })
     }
 }
 
 /// The backend of a proxied request.
 struct ProxyTarget {
-    place: DialTarget,
+    dial_target: DialTarget,
     is_secure: bool,
     /// The host name that the backend may use in its links.
     host: String,
@@ -59,8 +59,8 @@ struct ProxyTarget {
 /// Forwards the request and returns the backend's response.
 pub async fn handle(state: &State, call: &Call, request: Request<Body>) -> Result<Response, Status> {
     let path = request.uri().path();
-    let before = if call.info.namespace.is_empty() { 5 } else { 7 };
-    let (base, rest) = split(path, before).ok_or_else(Status::no_such_resource)?;
+    let prefix_segments = if call.info.namespace.is_empty() { 5 } else { 7 };
+    let (base, rest) = split(path, prefix_segments).ok_or_else(Status::no_such_resource)?;
     let target = proxy_target(state, call).await?;
 
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -69,12 +69,12 @@ pub async fn handle(state: &State, call: &Call, request: Request<Body>) -> Resul
     }
 
     let links = LinkRewriter::new(base, host(&request), &target.host);
-    let mut onward = onward(&request, rest)?;
+    let mut backend_request = forwarded_request(&request, rest)?;
     let (parts, body) = request.into_parts();
-    *onward.extensions_mut() = parts.extensions;
+    *backend_request.extensions_mut() = parts.extensions;
 
     let connection = connect(state, &target).await?;
-    let response = relay::exchange(connection, onward.map(|()| body)).await.map_err(relay::unreachable)?;
+    let response = relay::exchange(connection, backend_request.map(|()| body)).await.map_err(relay::unreachable)?;
     Ok(finish(response, links))
 }
 
@@ -86,26 +86,26 @@ fn finish(mut response: Response, links: LinkRewriter) -> Response {
 
 /// Splits the path after `proxy`. The remainder stays encoded, because the backend may distinguish `%2F` from `/`.
 /// Returns `None` if the split falls inside a segment.
-fn split(path: &str, before: usize) -> Option<(&str, &str)> {
-    let mut at = 0;
-    let mut left = before;
-    while left > 0 {
-        at += path[at..].len() - path[at..].trim_start_matches('/').len();
-        let end = path[at..].find('/').map_or(path.len(), |end| at + end);
-        let parts = percent_decode(&path[at..end]).split('/').filter(|part| !part.is_empty()).count();
-        left = left.checked_sub(parts.max(1))?;
-        at = end;
+fn split(path: &str, prefix_segments: usize) -> Option<(&str, &str)> {
+    let mut offset = 0;
+    let mut remaining = prefix_segments;
+    while remaining > 0 {
+        offset += path[offset..].len() - path[offset..].trim_start_matches('/').len();
+        let end = path[offset..].find('/').map_or(path.len(), |end| offset + end);
+        let segments = percent_decode(&path[offset..end]).split('/').filter(|part| !part.is_empty()).count();
+        remaining = remaining.checked_sub(segments.max(1))?;
+        offset = end;
     }
-    Some(path.split_at(at))
+    Some(path.split_at(offset))
 }
 
 /// Redirects to a trailing slash, without which relative links would resolve outside the proxy path.
 fn redirect(uri: &Uri) -> Result<Response, Status> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let to = HeaderValue::from_str(&format!("{}/{query}", uri.path())).map_err(Status::internal_error)?;
+    let location = HeaderValue::from_str(&format!("{}/{query}", uri.path())).map_err(Status::internal_error)?;
     let mut response = Response::default();
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    response.headers_mut().insert(LOCATION, to);
+    response.headers_mut().insert(LOCATION, location);
     Ok(response)
 }
 
@@ -116,54 +116,60 @@ fn host(request: &Request<Body>) -> &str {
 }
 
 /// The forwarded request, without its body.
-fn onward(request: &Request<Body>, rest: &str) -> Result<Request<()>, Status> {
+fn forwarded_request(request: &Request<Body>, rest: &str) -> Result<Request<()>, Status> {
     let uri = request.uri();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let slash = if rest.is_empty() { "/" } else { "" };
-    let to = PathAndQuery::try_from(format!("{slash}{rest}{query}"));
-    let to = to.map_err(|error| Status::bad_request(format!("the path {rest:?} cannot be proxied: {error}")))?;
-    let from = request.extensions().get::<PeerSource>().map(|source| source.address);
+    let path_and_query = PathAndQuery::try_from(format!("{slash}{rest}{query}"));
+    let path_and_query =
+        path_and_query.map_err(|error| Status::bad_request(format!("the path {rest:?} cannot be proxied: {error}")))?;
+    let client_ip = request.extensions().get::<PeerSource>().map(|source| source.address);
 
-    let mut sent = Request::new(());
-    *sent.method_mut() = request.method().clone();
-    *sent.uri_mut() = Uri::from(to);
-    *sent.headers_mut() = relay::forwarded_headers(request.headers(), from);
+    let mut forwarded = Request::new(());
+    *forwarded.method_mut() = request.method().clone();
+    *forwarded.uri_mut() = Uri::from(path_and_query);
+    *forwarded.headers_mut() = relay::forwarded_headers(request.headers(), client_ip);
 
     for (name, value) in [(HOST, host(request)), (FORWARDED_URI, uri.path())] {
         let value = HeaderValue::from_str(value).map_err(|error| Status::bad_request(error.to_string()))?;
-        sent.headers_mut().insert(name, value);
+        forwarded.headers_mut().insert(name, value);
     }
 
-    Ok(sent)
+    Ok(forwarded)
 }
 
 async fn proxy_target(state: &State, call: &Call) -> Result<ProxyTarget, Status> {
     let kind = call.kind.singular.as_str();
     let id = call.name();
-    let named = ProxyName::parse(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
+    let proxy_name =
+        ProxyName::parse(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
     match call.info.resource.as_str() {
-        "services" => service(state, call, &named, id).await,
-        "nodes" => node(state, call, &named).await,
-        _ => pod(state, call, &named).await,
+        "services" => service(state, call, &proxy_name, id).await,
+        "nodes" => node(state, call, &proxy_name).await,
+        _ => pod(state, call, &proxy_name).await,
     }
 }
 
-async fn pod(state: &State, call: &Call, named: &ProxyName<'_>) -> Result<ProxyTarget, Status> {
-    let pod = state.must_read(&call.kind, call.namespace(), named.name, Consistency::Linearizable).await?.decode();
+async fn pod(state: &State, call: &Call, proxy_name: &ProxyName<'_>) -> Result<ProxyTarget, Status> {
+    let pod = state.must_read(&call.kind, call.namespace(), proxy_name.name, Consistency::Linearizable).await?.decode();
     let address: Option<IpAddr> = meta::str_at(&pod, &["status", "podIP"]).parse().ok();
     let address = address.filter(is_global).ok_or_else(|| Status::bad_request("address not allowed"))?;
-    let port = pod_port(&pod, named)?;
-    let place = DialTarget::Pod { namespace: call.namespace().into(), name: named.name.into(), port };
-    Ok(ProxyTarget { place, is_secure: named.is_secure, host: std::net::SocketAddr::new(address, port).to_string() })
+    let port = pod_port(&pod, proxy_name)?;
+    let dial_target = DialTarget::Pod { namespace: call.namespace().into(), name: proxy_name.name.into(), port };
+    Ok(ProxyTarget {
+        dial_target,
+        is_secure: proxy_name.is_secure,
+        host: std::net::SocketAddr::new(address, port).to_string(),
+    })
 }
 
 /// Targets the agent's kubelet API, or another port of the node.
-async fn node(state: &State, call: &Call, named: &ProxyName<'_>) -> Result<ProxyTarget, Status> {
-    let node = state.must_read(&call.kind, "", named.name, Consistency::Linearizable).await?.decode();
-    if matches!(named.port, "" | KUBELET_PORT) {
-        let place = DialTarget::Node { name: named.name.into() };
+async fn node(state: &State, call: &Call, proxy_name: &ProxyName<'_>) -> Result<ProxyTarget, Status> {
+    let node = state.must_read(&call.kind, "", proxy_name.name, Consistency::Linearizable).await?.decode();
+    if matches!(proxy_name.port, "" | KUBELET_PORT) {
+        let dial_target = DialTarget::Node { name: proxy_name.name.into() };
         // The agent's stream is already encrypted, whatever the scheme.
-        return Ok(ProxyTarget { place, is_secure: false, host: String::new() });
+        return Ok(ProxyTarget { dial_target, is_secure: false, host: String::new() });
     }
 
     let addresses = meta::list_at(&node, &["status", "addresses"]).iter();
@@ -172,11 +178,15 @@ async fn node(state: &State, call: &Call, named: &ProxyName<'_>) -> Result<Proxy
         internal_ips.find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok().filter(is_global));
     let address = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
 
-    let port = named.port.parse::<u16>().ok().filter(|port| *port != 0);
-    let port = port.ok_or_else(|| relay::unreachable(format!("{:?} is not a port of a node", named.port)))?;
+    let port = proxy_name.port.parse::<u16>().ok().filter(|port| *port != 0);
+    let port = port.ok_or_else(|| relay::unreachable(format!("{:?} is not a port of a node", proxy_name.port)))?;
 
-    let place = DialTarget::Address { host: address.to_string(), port };
-    Ok(ProxyTarget { place, is_secure: named.is_secure, host: std::net::SocketAddr::new(address, port).to_string() })
+    let dial_target = DialTarget::Address { host: address.to_string(), port };
+    Ok(ProxyTarget {
+        dial_target,
+        is_secure: proxy_name.is_secure,
+        host: std::net::SocketAddr::new(address, port).to_string(),
+    })
 }
 
 /// Whether the address is global unicast, as Go's `IsGlobalUnicast`. This stops a forged status from targeting the
@@ -190,65 +200,65 @@ fn is_global(address: &IpAddr) -> bool {
 }
 
 /// The port that is named or numbered, the first that a container has, or the scheme's.
-fn pod_port(pod: &Value, named: &ProxyName<'_>) -> Result<u16, Status> {
+fn pod_port(pod: &Value, proxy_name: &ProxyName<'_>) -> Result<u16, Status> {
     let ports = || {
         let containers = meta::list_at(pod, &["spec", "containers"]).iter();
         containers.flat_map(|container| meta::list_at(container, &["ports"]))
     };
     let number = |port: &Value| port["containerPort"].as_u64().and_then(|port| u16::try_from(port).ok());
 
-    if named.port.is_empty() {
-        let usual = if named.is_secure { 443 } else { 80 };
-        return Ok(ports().find_map(number).unwrap_or(usual));
+    if proxy_name.port.is_empty() {
+        let default_port = if proxy_name.is_secure { 443 } else { 80 };
+        return Ok(ports().find_map(number).unwrap_or(default_port));
     }
 
-    let resolved = named.port.parse::<u16>().ok().filter(|port| *port != 0);
-    let resolved = resolved.or_else(|| ports().find(|port| port["name"] == named.port).and_then(number));
+    let resolved = proxy_name.port.parse::<u16>().ok().filter(|port| *port != 0);
+    let resolved = resolved.or_else(|| ports().find(|port| port["name"] == proxy_name.port).and_then(number));
     resolved.ok_or_else(|| {
-        relay::unreachable(format!("pod {:?} has no container with a port {:?}", named.name, named.port))
+        relay::unreachable(format!("pod {:?} has no container with a port {:?}", proxy_name.name, proxy_name.port))
     })
 }
 
-async fn service(state: &State, call: &Call, named: &ProxyName<'_>, id: &str) -> Result<ProxyTarget, Status> {
+async fn service(state: &State, call: &Call, proxy_name: &ProxyName<'_>, id: &str) -> Result<ProxyTarget, Status> {
     let namespace = call.namespace();
-    let service = state.must_read(&call.kind, namespace, named.name, Consistency::Linearizable).await?.decode();
-    let port_name = service_port(&service, named)?;
+    let service = state.must_read(&call.kind, namespace, proxy_name.name, Consistency::Linearizable).await?.decode();
+    let port_name = service_port(&service, proxy_name)?;
 
-    let slices = state.dialer.slices(namespace, named.name).await?;
+    let slices = state.dialer.slices(namespace, proxy_name.name).await?;
     if slices.is_empty() {
-        return Err(Status::not_found("", "services", named.name));
+        return Err(Status::not_found("", "services", proxy_name.name));
     }
 
     let mut pods = dialer::ready(&slices, port_name);
     // Skip endpoints without a pod, as upstream. They could point at hosts that only this server can reach.
     pods.retain(|backend| matches!(backend, Backend::Pod { .. }));
-    let Some(last) = pods.len().checked_sub(1).and_then(|last| u32::try_from(last).ok()) else {
+    let Some(last_index) = pods.len().checked_sub(1).and_then(|last_index| u32::try_from(last_index).ok()) else {
         return Err(Status::service_unavailable(format!("no endpoints available for service {id:?}")));
     };
 
-    let place = DialTarget::from(pods.swap_remove(state.config.outside.between(0, last) as usize));
-    Ok(ProxyTarget { place, is_secure: named.is_secure, host: String::new() })
+    let dial_target = DialTarget::from(pods.swap_remove(state.config.outside.between(0, last_index) as usize));
+    Ok(ProxyTarget { dial_target, is_secure: proxy_name.is_secure, host: String::new() })
 }
 
 /// The name of the Service port selected by number or by name. With neither, selects the unnamed port.
-fn service_port<'a>(service: &'a Value, named: &'a ProxyName<'_>) -> Result<&'a str, Status> {
-    let Ok(number) = named.port.parse::<u64>() else { return Ok(named.port) };
-    let found = meta::list_at(service, &["spec", "ports"]).iter().find(|port| port["port"] == number);
-    found.map(|port| meta::str_at(port, &["name"])).ok_or_else(|| {
-        Status::service_unavailable(format!("no service port {number} found for service {:?}", named.name))
+fn service_port<'a>(service: &'a Value, proxy_name: &'a ProxyName<'_>) -> Result<&'a str, Status> {
+    let Ok(number) = proxy_name.port.parse::<u64>() else { return Ok(proxy_name.port) };
+    let service_port = meta::list_at(service, &["spec", "ports"]).iter().find(|port| port["port"] == number);
+    service_port.map(|port| meta::str_at(port, &["name"])).ok_or_else(|| {
+        Status::service_unavailable(format!("no service port {number} found for service {:?}", proxy_name.name))
     })
 }
 
 async fn connect(state: &State, proxy_target: &ProxyTarget) -> Result<Connection, Status> {
     let connection =
-        state.dialer.dial(&proxy_target.place).await.map_err(|status| relay::unreachable(status.message))?;
+        state.dialer.dial(&proxy_target.dial_target).await.map_err(|status| relay::unreachable(status.message))?;
     if !proxy_target.is_secure {
         return Ok(connection);
     }
     // The pod's certificate is not verified, because its name is unknown. `https` only selects the protocol.
     let config = skiff_identity::insecure_client(None).map_err(Status::internal_error)?;
-    let nameless = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
-    relay::secure(connection, config, nameless).await.map_err(relay::unreachable)
+    let placeholder_name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
+    relay::secure(connection, config, placeholder_name).await.map_err(relay::unreachable)
 }
 
 #[cfg(test)]

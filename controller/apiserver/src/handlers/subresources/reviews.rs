@@ -54,23 +54,23 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         }
         "SelfSubjectAccessReview" => {
             check(&review, true, None)?;
-            access(state, &call.user, &attributes(&review)).await?
+            access_status(state, &call.user, &attributes(&review)).await?
         }
         _ => {
-            let local = (call.kind.kind == "LocalSubjectAccessReview").then(|| call.namespace().to_string());
-            check(&review, false, local.as_deref())?;
-            access(state, &subject(&review), &attributes(&review)).await?
+            let local_namespace = (call.kind.kind == "LocalSubjectAccessReview").then(|| call.namespace().to_string());
+            check(&review, false, local_namespace.as_deref())?;
+            access_status(state, &subject(&review), &attributes(&review)).await?
         }
     };
 
-    let mut ordered = Map::new();
+    let mut response = Map::new();
     for key in ["kind", "apiVersion", "metadata", "spec"] {
         if let Some(value) = review.get(key) {
-            ordered.insert(key.into(), value.clone());
+            response.insert(key.into(), value.clone());
         }
     }
-    ordered.insert("status".into(), status);
-    Ok(Reply::Value { code: 201, value: Value::Object(ordered) })
+    response.insert("status".into(), status);
+    Ok(Reply::Value { code: 201, value: Value::Object(response) })
 }
 
 fn check(review: &Value, is_self: bool, namespace: Option<&str>) -> Result<(), Status> {
@@ -130,7 +130,7 @@ fn subject(review: &Value) -> UserInfo {
     UserInfo { name, uid: meta::str_at(&spec, &["uid"]).into(), groups, extra }
 }
 
-async fn access(state: &State, user: &UserInfo, attributes: &Attributes) -> Result<Value, Status> {
+async fn access_status(state: &State, user: &UserInfo, attributes: &Attributes) -> Result<Value, Status> {
     let (mut status, reason) = match authorize::decide(&state.authorizer, user, attributes).await? {
         Decision::Allow(reason) => (json!({"allowed": true}), reason),
         Decision::NoOpinion(reason) => (json!({"allowed": false}), reason),
@@ -175,14 +175,15 @@ async fn token_review(state: &State, review: &Value) -> Result<Value, Status> {
     let requested = if requested.is_empty() { default_audiences(&state.authenticator) } else { requested };
     Ok(match user_of_token(&state.authenticator, token).await? {
         Some((user, audiences)) => {
-            let shared: Vec<&String> = requested.iter().filter(|audience| audiences.contains(audience)).collect();
-            if shared.is_empty() {
+            let matching_audiences: Vec<&String> =
+                requested.iter().filter(|audience| audiences.contains(audience)).collect();
+            if matching_audiences.is_empty() {
                 let error = format!(
                     "[invalid bearer token, token audiences {audiences:?} is invalid for the target audiences {requested:?}]"
                 );
                 json!({"user": {}, "error": error})
             } else {
-                json!({"authenticated": true, "user": user.to_value(), "audiences": shared})
+                json!({"authenticated": true, "user": user.to_value(), "audiences": matching_audiences})
             }
         }
         None => json!({"user": {}, "error": token_error(state, token)}),

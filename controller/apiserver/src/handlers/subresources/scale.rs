@@ -22,13 +22,13 @@ use skiff_types::meta;
 pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let paths = ScalePaths::of(&call.kind);
     if call.info.verb == "get" {
-        let found = state.must_read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
-        let found = convert::object_to_kind(&state.converter, &call.kind, found).await?.decode();
-        if !call.kind.is_builtin() && at(&found, &paths.replicas).is_none() {
+        let stored = state.must_read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
+        let current = convert::object_to_kind(&state.converter, &call.kind, stored).await?.decode();
+        if !call.kind.is_builtin() && at(&current, &paths.replicas).is_none() {
             let path = paths.replicas.join(".");
             return Err(Status::internal_error(format!("the spec replicas field \".{path}\" does not exist")));
         }
-        return Ok(Reply::Value { code: 200, value: scale_of(&paths, &found) });
+        return Ok(Reply::Value { code: 200, value: scale_of(&paths, &current) });
     }
 
     let scale_kind = call.endpoint_kind()?;
@@ -37,13 +37,13 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         _ => None,
     };
     options::check(call, if patch.is_some() { "PatchOptions" } else { "UpdateOptions" })?;
-    let sent = match patch {
+    let submitted = match patch {
         Some(_) => None,
         None => {
-            let mut sent = decode::object_of(call, &scale_kind)?;
-            create::check_namespace(call, &mut sent)?;
-            update::check_name(call, &sent)?;
-            Some(sent)
+            let mut submitted = decode::object_of(call, &scale_kind)?;
+            create::check_namespace(call, &mut submitted)?;
+            update::check_name(call, &submitted)?;
+            Some(submitted)
         }
     };
 
@@ -53,11 +53,11 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
 
     let reply = change(state, call, |call, old| {
         if let Some(Document::Apply(applied)) = &patch {
-            return applied_to(call, &scale_kind, &paths, old, applied, state.now());
+            return apply_scale(call, &scale_kind, &paths, old, applied, state.now());
         }
-        let scale = match (&patch, &sent) {
+        let scale = match (&patch, &submitted) {
             (Some(document), _) => patch::apply_and_check(call, &scale_kind, &scale_of(&paths, old), document)?,
-            (None, Some(sent)) => sent.clone(),
+            (None, Some(submitted)) => submitted.clone(),
             (None, None) => scale_of(&paths, old),
         };
         // A custom resource's own schema validates the replica count.
@@ -99,7 +99,7 @@ fn replicas_of(call: &Call, scale: &Value) -> Result<i64, Status> {
 }
 
 /// Applies a Scale to the object, updating its replicas and their field managers.
-fn applied_to(
+fn apply_scale(
     call: &Call,
     kind: &Kind,
     paths: &ScalePaths,

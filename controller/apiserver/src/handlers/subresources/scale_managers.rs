@@ -9,7 +9,7 @@ use skiff_json::{Map, Value, json};
 use skiff_objects::api_version::split_api_version;
 use skiff_types::meta;
 
-const SCALE: &str = "autoscaling/v1";
+const SCALE_API_VERSION: &str = "autoscaling/v1";
 
 fn entries(object: &Value) -> &[Value] {
     meta::list_at(object, &["metadata", "managedFields"])
@@ -26,7 +26,7 @@ fn field_set_of(path: &[String]) -> Value {
 }
 
 /// A Scale's own path to its replicas.
-fn of_scale_itself() -> [String; 2] {
+fn scale_replicas_path() -> [String; 2] {
     ["spec".into(), "replicas".into()]
 }
 
@@ -37,30 +37,31 @@ fn is_same(left: &Value, right: &Value) -> bool {
 
 /// The entries of a Scale of this object, whose replicas are at `path`.
 pub fn of_scale(kind: &Kind, path: &[String], object: &Value) -> Vec<Value> {
-    let of_kind = |entry: &&Value| split_api_version(meta::str_at(entry, &["apiVersion"])).0 == kind.group;
-    let shown = |entry: &Value| {
+    let is_same_group = |entry: &&Value| split_api_version(meta::str_at(entry, &["apiVersion"])).0 == kind.group;
+    let to_scale_entry = |entry: &Value| {
         let mut entry = entry.clone();
-        entry["apiVersion"] = json!(SCALE);
-        entry["fieldsV1"] = field_set_of(&of_scale_itself());
+        entry["apiVersion"] = json!(SCALE_API_VERSION);
+        entry["fieldsV1"] = field_set_of(&scale_replicas_path());
         entry
     };
-    entries(object).iter().filter(of_kind).filter(|entry| owns(entry, path)).map(shown).collect()
+    entries(object).iter().filter(is_same_group).filter(|entry| owns(entry, path)).map(to_scale_entry).collect()
 }
 
 /// The entries of the object, whose replicas are at `path`, after those of its Scale have become `scale`.
 pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) -> Vec<Value> {
-    let mut taken: Vec<&Value> = entries(scale).iter().filter(|entry| owns(entry, &of_scale_itself())).collect();
-    let mut out = Vec::new();
+    let mut scale_owners: Vec<&Value> =
+        entries(scale).iter().filter(|entry| owns(entry, &scale_replicas_path())).collect();
+    let mut merged = Vec::new();
     for entry in entries(object) {
-        if let Some(at) = taken.iter().position(|other| owns(entry, path) && is_same(other, entry)) {
-            taken.remove(at);
-            out.push(entry.clone());
+        if let Some(index) = scale_owners.iter().position(|owner| owns(entry, path) && is_same(owner, entry)) {
+            scale_owners.remove(index);
+            merged.push(entry.clone());
         } else {
-            out.extend(without(entry, path));
+            merged.extend(without_path(entry, path));
         }
     }
 
-    out.extend(taken.into_iter().map(|entry| {
+    merged.extend(scale_owners.into_iter().map(|entry| {
         let mut entry = entry.clone();
         entry["apiVersion"] = json!(kind.api_version());
         entry["fieldsV1"] = field_set_of(path);
@@ -72,14 +73,14 @@ pub fn of_object(kind: &Kind, path: &[String], object: &Value, scale: &Value) ->
     }));
 
     // Stored order: Apply entries first, then by time.
-    out.sort_by_key(|entry| {
+    merged.sort_by_key(|entry| {
         (meta::str_at(entry, &["operation"]) != "Apply", meta::str_at(entry, &["time"]).to_string())
     });
-    out
+    merged
 }
 
 /// The entry with `path` removed, or `None` if that leaves it empty.
-fn without(entry: &Value, path: &[String]) -> Option<Value> {
+fn without_path(entry: &Value, path: &[String]) -> Option<Value> {
     let mut entry = entry.clone();
     if owns(&entry, path) {
         let fields = entry.get_mut("fieldsV1")?;
@@ -117,7 +118,7 @@ mod tests {
     #[test]
     fn entries_round_trip_through_scale() {
         let kind = kinds::by_kind("apps", "v1", "Deployment").unwrap();
-        let path = of_scale_itself();
+        let path = scale_replicas_path();
         let whole = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
         let owner = entry("a", "Update", "apps/v1", whole);
         let alone = entry("b", "Apply", "apps/v1", field_set_of(&path));
@@ -126,13 +127,16 @@ mod tests {
         let shown = of_scale(&kind, &path, &object);
         assert_eq!(
             shown,
-            [entry("a", "Update", SCALE, field_set_of(&path)), entry("b", "Apply", SCALE, field_set_of(&path))]
+            [
+                entry("a", "Update", SCALE_API_VERSION, field_set_of(&path)),
+                entry("b", "Apply", SCALE_API_VERSION, field_set_of(&path))
+            ]
         );
         // Nothing has changed.
         let back = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": shown}}));
         assert_eq!(back, [alone, owner, other.clone()]);
         // A third manager takes the field from both.
-        let mut taker = entry("d", "Apply", SCALE, field_set_of(&path));
+        let mut taker = entry("d", "Apply", SCALE_API_VERSION, field_set_of(&path));
         taker["subresource"] = json!("scale");
         let taken = of_object(&kind, &path, &object, &json!({"metadata": {"managedFields": [taker]}}));
         let mut expect = json!({"manager": "d", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": field_set_of(&path)});
@@ -147,7 +151,7 @@ mod tests {
         let fields = json!({"f:spec": {"f:crew": {"f:hands": {}}, "f:sail": {}}});
         let object = json!({"metadata": {"managedFields": [entry("a", "Update", "boats.example.com/v1", fields)]}});
         let shown = of_scale(&kind, &path, &object);
-        assert_eq!(shown, [entry("a", "Update", SCALE, json!({"f:spec": {"f:replicas": {}}}))]);
+        assert_eq!(shown, [entry("a", "Update", SCALE_API_VERSION, json!({"f:spec": {"f:replicas": {}}}))]);
         let gone = of_object(&kind, &path, &object, &json!({}));
         assert_eq!(gone, [entry("a", "Update", "boats.example.com/v1", json!({"f:spec": {"f:sail": {}}}))]);
         assert_eq!(field_set_of(&path), json!({"f:spec": {"f:crew": {"f:hands": {}}}}));

@@ -30,8 +30,8 @@ pub async fn handle(state: &State, call: &Call) -> Result<Reply, Status> {
     let usage = state.usage();
     let now = state.now();
     let to_metrics = |object: &Stored| {
-        let show = if call.kind.kind == "NodeMetrics" { node_metrics } else { pod_metrics };
-        let metrics = show(&object.decode(), &usage, now)?;
+        let build_metrics = if call.kind.kind == "NodeMetrics" { node_metrics } else { pod_metrics };
+        let metrics = build_metrics(&object.decode(), &usage, now)?;
         let bytes = Stored::encode(&metrics, &call.kind.kind, &call.kind.api_version());
         Some(Stored { bytes, revision: object.revision })
     };

@@ -85,8 +85,8 @@ fn allocated_keys(service: &Value) -> Vec<String> {
         .collect();
 
     let ports = meta::list_at(service, &["spec", "ports"]).iter().filter_map(|port| meta::i64_at(port, &["nodePort"]));
-    let health = meta::i64_at(service, &["spec", "healthCheckNodePort"]);
-    for port in ports.chain(health).filter(|port| *port != 0) {
+    let health_check_port = meta::i64_at(service, &["spec", "healthCheckNodePort"]);
+    for port in ports.chain(health_check_port).filter(|port| *port != 0) {
         let key = port_key(port);
         if !keys.contains(&key) {
             keys.push(key);
@@ -111,8 +111,8 @@ pub async fn legacy_records(state: &State) -> Result<Vec<KeyValue>, Status> {
 
 /// The legacy records whose IP no Service uses.
 fn find_orphaned<'n>(legacy_records: &'n [KeyValue], services: &[Value]) -> impl Iterator<Item = &'n KeyValue> {
-    let taken: HashSet<Vec<u8>> = services.iter().flat_map(allocated_keys).map(String::into_bytes).collect();
-    legacy_records.iter().filter(move |note| !taken.contains(&note.key[..]))
+    let allocated: HashSet<Vec<u8>> = services.iter().flat_map(allocated_keys).map(String::into_bytes).collect();
+    legacy_records.iter().filter(move |record| !allocated.contains(&record.key[..]))
 }
 
 /// Deletes orphaned legacy records, unless they were modified since they were read.
@@ -121,9 +121,9 @@ pub async fn delete_orphaned_records(
     legacy_records: &[KeyValue],
     services: &[Value],
 ) -> Result<(), Status> {
-    for note in find_orphaned(legacy_records, services) {
-        let compare = vec![Compare::mod_revision(note.key.clone(), note.mod_revision)];
-        let txn = Txn { compare, success: vec![Op::delete(note.key.clone())], ..Txn::default() };
+    for record in find_orphaned(legacy_records, services) {
+        let compare = vec![Compare::mod_revision(record.key.clone(), record.mod_revision)];
+        let txn = Txn { compare, success: vec![Op::delete(record.key.clone())], ..Txn::default() };
         state.store.txn(txn).await.map_err(store_status)?;
     }
     Ok(())
@@ -140,7 +140,7 @@ pub async fn claim(
         return Ok(AllocationChanges::default());
     }
 
-    let before = old.map(allocated_keys).unwrap_or_default();
+    let old_keys = old.map(allocated_keys).unwrap_or_default();
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
     let name = meta::name(new).to_string();
     let reject = |error: FieldError| Status::invalid("", "Service", &name, &[error]);
@@ -151,22 +151,21 @@ pub async fn claim(
         return Err(reject(error));
     }
     if service_type != "ExternalName"
-        && let Some(error) = assign_addresses(state, new, &before).await?
+        && let Some(error) = assign_addresses(state, new, &old_keys).await?
     {
         return Err(reject(error));
     }
 
-    let wants_ports = service_type == "NodePort"
-        || service_type == "LoadBalancer"
-            && meta::at(new, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
-    if let Some(error) = assign_ports(state, new, &before, wants_ports).await? {
+    let has_opted_out = meta::at(new, &["spec", "allocateLoadBalancerNodePorts"]) == Some(&json!(false));
+    let needs_node_ports = service_type == "NodePort" || service_type == "LoadBalancer" && !has_opted_out;
+    if let Some(error) = assign_ports(state, new, &old_keys, needs_node_ports).await? {
         return Err(reject(error));
     }
 
-    let after = allocated_keys(new);
-    let take = after
+    let new_keys = allocated_keys(new);
+    let take = new_keys
         .iter()
-        .filter(|key| !before.contains(key) && !skiff_types::bug!("addresses_not_noted"))
+        .filter(|key| !old_keys.contains(key) && !skiff_types::bug!("addresses_not_noted"))
         .map(|key| {
             let value = match key.strip_prefix(ADDRESSES) {
                 Some(ip) => stored_address(state, ip, new),
@@ -175,7 +174,7 @@ pub async fn claim(
             (key.clone(), value)
         })
         .collect();
-    let release = before.into_iter().filter(|key| !after.contains(key)).collect();
+    let release = old_keys.into_iter().filter(|key| !new_keys.contains(key)).collect();
     Ok(AllocationChanges { take, release })
 }
 
@@ -185,22 +184,22 @@ type AllocationError = Option<FieldError>;
 /// Rejects external IPs inside a Service CIDR, which would capture other Services' traffic. Entries that predate the
 /// range are kept; for those, nodes prefer the Service that owns the IP.
 fn check_external_ips(ranges: &[ServiceCidr], new: &Value, old: Option<&Value>) -> AllocationError {
-    let named = |service| meta::list_at(service, &["spec", "externalIPs"]);
-    let before = old.map(named).unwrap_or_default();
+    let external_ips = |service| meta::list_at(service, &["spec", "externalIPs"]);
+    let old_ips = old.map(external_ips).unwrap_or_default();
     let range_of = |ip: &Value| {
         let ip = ip.as_str()?.parse().ok()?;
         ranges.iter().find(|range| range.offset(ip).is_some())
     };
-    let mut further = named(new).iter().enumerate().filter(|(_, ip)| !before.contains(ip));
-    let (index, ip, range) = further.find_map(|(index, ip)| Some((index, ip, range_of(ip)?)))?;
+    let mut added_ips = external_ips(new).iter().enumerate().filter(|(_, ip)| !old_ips.contains(ip));
+    let (index, ip, range) = added_ips.find_map(|(index, ip)| Some((index, ip, range_of(ip)?)))?;
     let detail = format!("must be outside {range}, which is reserved for Service cluster IPs");
     Some(FieldError::invalid(format!("spec.externalIPs[{index}]"), ip.clone(), detail))
 }
 
 /// Whether an IP is already allocated.
-async fn is_taken(state: &State, ip: &str, fresh: Consistency) -> Result<bool, Status> {
+async fn is_taken(state: &State, ip: &str, consistency: Consistency) -> Result<bool, Status> {
     for key in address_keys(ip) {
-        if state.read_key(&key, fresh).await?.is_some() {
+        if state.read_key(&key, consistency).await?.is_some() {
             return Ok(true);
         }
     }
@@ -208,22 +207,22 @@ async fn is_taken(state: &State, ip: &str, fresh: Consistency) -> Result<bool, S
 }
 
 /// Allocates one IP for each of the Service's IP families, unless it is headless.
-async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> Result<AllocationError, Status> {
+async fn assign_addresses(state: &State, new: &mut Value, old_keys: &[String]) -> Result<AllocationError, Status> {
     let mut ips = meta::list_at(new, &["spec", "clusterIPs"]).to_vec();
     if meta::str_at(new, &["spec", "clusterIP"]) == "None" {
         return Ok(None);
     }
 
     for (index, family) in meta::list_at(new, &["spec", "ipFamilies"]).iter().enumerate() {
-        let Some(wanted) = ips.get(index).and_then(Value::as_str) else {
+        let Some(requested_ip) = ips.get(index).and_then(Value::as_str) else {
             ips.push(any_address(state, family).await?.to_string().into());
             continue;
         };
-        if let Some(reason) = unavailable_reason(state, wanted, before).await? {
+        if let Some(reason) = unavailable_reason(state, requested_ip, old_keys).await? {
             return Ok(Some(FieldError::invalid(
                 "spec.clusterIPs",
                 json!(ips),
-                format!("failed to allocate IP {wanted}: {reason}"),
+                format!("failed to allocate IP {requested_ip}: {reason}"),
             )));
         }
     }
@@ -238,8 +237,8 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
     let of_family =
         |ranges: Vec<ServiceCidr>| ranges.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
 
-    if let Some(free) = free_address(state, &of_family(state.service_ranges.allocatable(&configured))).await? {
-        return Ok(free);
+    if let Some(ip) = free_address(state, &of_family(state.service_ranges.allocatable(&configured))).await? {
+        return Ok(ip);
     }
 
     // A range may have just been added, so re-read the ranges before failing.
@@ -251,10 +250,10 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
 }
 
 /// The reason why a Service cannot have the IP it requests, if any.
-async fn unavailable_reason(state: &State, wanted: &str, before: &[String]) -> Result<Option<String>, Status> {
+async fn unavailable_reason(state: &State, requested_ip: &str, old_keys: &[String]) -> Result<Option<String>, Status> {
     let out_of_range = Ok(Some("the provided network does not match the current range".to_owned()));
-    let Ok(ip) = wanted.parse::<IpAddr>() else { return out_of_range };
-    if before.contains(&address_key(&ip.to_string())) {
+    let Ok(ip) = requested_ip.parse::<IpAddr>() else { return out_of_range };
+    if old_keys.contains(&address_key(&ip.to_string())) {
         return Ok(None);
     }
 
@@ -266,12 +265,12 @@ async fn unavailable_reason(state: &State, wanted: &str, before: &[String]) -> R
     let Some(range) = ranges.iter().find(|range| range.offset(ip).is_some()) else { return out_of_range };
 
     // IPv6 has no broadcast address.
-    let is_inner = |range: &ServiceCidr| {
-        range.offset(ip).is_some_and(|at| at != 0 && (ip.is_ipv6() || at != u128::from(range.size() - 1)))
+    let is_usable_in = |range: &ServiceCidr| {
+        range.offset(ip).is_some_and(|offset| offset != 0 && (ip.is_ipv6() || offset != u128::from(range.size() - 1)))
     };
-    if !ranges.iter().any(is_inner) {
+    if !ranges.iter().any(is_usable_in) {
         return Ok(Some(format!(
-            "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}"
+            "the provided IP ({requested_ip}) is not in the valid range. The range of valid IPs is {range}"
         )));
     }
 
@@ -291,49 +290,50 @@ fn dynamic_band(cidr: ServiceCidr) -> (u32, u32) {
 }
 
 /// Picks a random range, weighted by size.
-fn pick_range(ranges: &[ServiceCidr], outside: &Environment) -> Option<ServiceCidr> {
+fn pick_range(ranges: &[ServiceCidr], environment: &Environment) -> Option<ServiceCidr> {
     if let [range] = ranges {
         return Some(*range);
     }
 
     let total_size = ranges.iter().map(ServiceCidr::size).fold(0, u32::saturating_add);
-    let mut offset = outside.between(0, total_size.checked_sub(1)?);
-    let picked = ranges.iter().find(|range| {
-        let is_here = offset < range.size();
-        offset = offset.saturating_sub(range.size());
-        is_here
-    });
+    let mut offset = environment.between(0, total_size.checked_sub(1)?);
+    for range in ranges {
+        if offset < range.size() {
+            return Some(*range);
+        }
+        offset -= range.size();
+    }
 
-    picked.or(ranges.last()).copied()
+    ranges.last().copied()
 }
 
 async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<IpAddr>, Status> {
     for _ in 0..RANDOM_ATTEMPTS_MAX {
         let Some(cidr) = pick_range(ranges, &state.config.outside) else { return Ok(None) };
-        let (low, last) = dynamic_band(cidr);
-        let ip = cidr.nth(state.config.outside.between(low, last));
+        let (first, last) = dynamic_band(cidr);
+        let ip = cidr.nth(state.config.outside.between(first, last));
         if !is_taken(state, &ip.to_string(), Consistency::Local).await? {
             return Ok(Some(ip));
         }
     }
 
     let addresses = state.scan(ADDRESSES).await?.kvs;
-    let earlier = legacy_records(state).await?;
-    let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
-    let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
+    let legacy = legacy_records(state).await?;
+    let allocated: HashSet<&[u8]> = addresses.iter().chain(&legacy).map(|kv| &kv.key[..]).collect();
+    let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| allocated.contains(key.as_bytes()));
 
-    let candidates = ranges.iter().flat_map(|cidr| {
-        let (low, last) = dynamic_band(*cidr);
-        (low..=last).chain(1..low).map(|offset| cidr.nth(offset))
+    let mut candidates = ranges.iter().flat_map(|cidr| {
+        let (first, last) = dynamic_band(*cidr);
+        (first..=last).chain(1..first).map(|offset| cidr.nth(offset))
     });
-    Ok({ candidates }.find(|ip| !is_taken(ip)))
+    Ok(candidates.find(|ip| !is_taken(ip)))
 }
 
 async fn assign_ports(
     state: &State,
     new: &mut Value,
-    before: &[String],
-    wanted: bool,
+    old_keys: &[String],
+    needs_node_ports: bool,
 ) -> Result<AllocationError, Status> {
     let (low, high) = state.config.node_port_range;
     let mut reserved: Vec<i64> = Vec::new();
@@ -344,10 +344,11 @@ async fn assign_ports(
         .iter()
         .enumerate()
         .map(|(index, port)| (format!("spec.ports[{index}].nodePort"), meta::i64_at(port, &["nodePort"])));
-    let health = ("spec.healthCheckNodePort".to_owned(), meta::i64_at(new, &["spec", "healthCheckNodePort"]));
-    for (field, number) in requested.chain([health]).collect::<Vec<_>>() {
+    let health_check_port =
+        ("spec.healthCheckNodePort".to_owned(), meta::i64_at(new, &["spec", "healthCheckNodePort"]));
+    for (field, number) in requested.chain([health_check_port]).collect::<Vec<_>>() {
         let Some(number) = number.filter(|number| *number != 0) else { continue };
-        if before.contains(&port_key(number)) || reserved.contains(&number) {
+        if old_keys.contains(&port_key(number)) || reserved.contains(&number) {
             reserved.push(number);
             continue;
         }
@@ -361,16 +362,16 @@ async fn assign_ports(
         reserved.push(number);
     }
 
-    if wanted {
+    if needs_node_ports {
         for index in 0..ports.len() {
             if meta::i64_at(&ports[index], &["nodePort"]).unwrap_or(0) != 0 {
                 continue;
             }
             // One port number with two protocols gets one node port.
-            let twin = ports.iter().find(|other| {
+            let same_port = ports.iter().find(|other| {
                 other["port"] == ports[index]["port"] && other["nodePort"].as_i64().is_some_and(|number| number != 0)
             });
-            let number = match twin.and_then(|twin| twin["nodePort"].as_i64()) {
+            let number = match same_port.and_then(|same_port| same_port["nodePort"].as_i64()) {
                 Some(number) => number,
                 None => free_port(&state.config, state, &reserved).await?,
             };
@@ -399,8 +400,8 @@ async fn free_port(config: &Config, state: &State, reserved: &[i64]) -> Result<i
         }
     }
 
-    let taken = state.scan(PORTS).await?;
-    let is_taken = |port: i64| taken.kvs.iter().any(|kv| kv.key == port_key(port).as_bytes());
+    let allocated = state.scan(PORTS).await?;
+    let is_taken = |port: i64| allocated.kvs.iter().any(|kv| kv.key == port_key(port).as_bytes());
     let free = (i64::from(low)..=i64::from(high)).find(|port| !reserved.contains(port) && !is_taken(*port));
     free.ok_or_else(|| Status::internal_error(format!("failed to allocate a nodePort: range {low}-{high} is full")))
 }

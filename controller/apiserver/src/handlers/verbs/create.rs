@@ -36,27 +36,27 @@ pub async fn create(state: &State, call: &mut Call) -> Result<Reply, Status> {
 
 /// An update or apply that creates an object also requires the `create` permission, as upstream.
 pub async fn authorize_create(state: &State, call: &Call) -> Result<(), Status> {
-    let wanted = Attributes { verb: "create".into(), ..Attributes::from(&call.info) };
-    authorize::require(&state.authorizer, &call.user, &wanted).await
+    let attributes = Attributes { verb: "create".into(), ..Attributes::from(&call.info) };
+    authorize::require(&state.authorizer, &call.user, &attributes).await
 }
 
 /// The namespace of the body must be that of the path, or absent.
 pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
     let object_namespace = meta::namespace(object).to_string();
-    let wanted = call.key_namespace();
-    if call.kind.namespaced && wanted.is_empty() {
+    let path_namespace = call.key_namespace();
+    if call.kind.namespaced && path_namespace.is_empty() {
         return Err(Status::bad_request("an empty namespace may not be set during creation"));
     }
     // The namespace of a cluster-scoped object is silently dropped.
-    if call.kind.namespaced && !object_namespace.is_empty() && object_namespace != wanted {
+    if call.kind.namespaced && !object_namespace.is_empty() && object_namespace != path_namespace {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
 
-    match wanted {
+    match path_namespace {
         "" => meta::unset(object, "namespace"),
-        ns => meta::set(object, "namespace", ns),
+        namespace => meta::set(object, "namespace", namespace),
     }
 
     Ok(())
@@ -75,14 +75,19 @@ struct Draft {
 }
 
 impl Draft {
-    async fn admit(state: &State, call: &mut Call, mut object: Value, track: bool) -> Result<Self, Status> {
+    async fn admit(
+        state: &State,
+        call: &mut Call,
+        mut object: Value,
+        should_track_fields: bool,
+    ) -> Result<Self, Status> {
         let now = state.now();
         metadata::dedupe_owners(call, &mut object);
         for key in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
             meta::unset(&mut object, key);
         }
         // An applier has recorded its fields already.
-        if track {
+        if should_track_fields {
             metadata::track_managed_fields(
                 &call.kind,
                 None,
@@ -151,10 +156,10 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_reviewed
     })
 }
 
-/// Stores a decoded, defaulted object. With `track`, managed fields are recorded for the request's manager.
-pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) -> Result<Reply, Status> {
+/// Stores a decoded, defaulted object. `should_track_fields` records managed fields for the request's manager.
+pub async fn insert(state: &State, call: &mut Call, object: Value, should_track_fields: bool) -> Result<Reply, Status> {
     let kind = call.kind.clone();
-    let mut draft = Draft::admit(state, call, object, track).await?;
+    let mut draft = Draft::admit(state, call, object, should_track_fields).await?;
     let mut attempt = 0;
     draft.generate_name(state);
     let mut is_reviewed = false;
@@ -171,7 +176,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
 
         if call.dry_run() {
             if let Some(existing) = state.read_key(&key, Consistency::Linearizable).await? {
-                return Err(exists(call, name, &existing));
+                return Err(already_exists_error(call, name, &existing));
             }
             let object = Stored { bytes: write.value.unwrap_or_default(), revision: 0 };
             return Ok(Reply::Object { code: 201, kind, object });
@@ -187,7 +192,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
         }
 
         match state.read_key(&key, Consistency::Linearizable).await? {
-            Some(existing) if !draft.is_generated => return Err(exists(call, name, &existing)),
+            Some(existing) if !draft.is_generated => return Err(already_exists_error(call, name, &existing)),
             _ if attempt >= attempts_max => {
                 return Err(Status::server_timeout(&kind.group, &kind.plural, "create", 1));
             }
@@ -207,7 +212,7 @@ pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) 
     }
 }
 
-fn exists(call: &Call, name: &str, existing: &Stored) -> Status {
+fn already_exists_error(call: &Call, name: &str, existing: &Stored) -> Status {
     let mut status = Status::already_exists(&call.kind.group, &call.kind.plural, name);
     if meta::is_being_deleted(&existing.decode()) {
         status.message = format!("object is being deleted: {}", status.message);

@@ -46,15 +46,15 @@ enum Step {
 /// Decides, as a function of the object and the clock.
 fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) -> Step {
     let mut new = object.clone();
-    let orphans = kind.rules.orphans_by_default() && !meta::is_being_deleted(object);
-    let finalizers = options.finalizers(meta::finalizers(object), orphans);
+    let orphans_by_default = kind.rules.orphans_by_default() && !meta::is_being_deleted(object);
+    let finalizers = options.finalizers(meta::finalizers(object), orphans_by_default);
     if finalizers.is_empty() {
         meta::unset(&mut new, "finalizers");
     } else {
         meta::set(&mut new, "finalizers", json!(finalizers));
     }
     if kind.rules.deletion() == Deletion::AfterContents {
-        return plan_emptied(kind, object, new, now);
+        return plan_after_contents(kind, object, new, now);
     }
 
     let is_marked = meta::is_being_deleted(object);
@@ -64,25 +64,25 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
         // A repeated delete can only shorten the grace period.
         grace = if options.grace_seconds.is_some() { grace.min(old) } else { old };
     }
-    let until = |grace: i64| match meta::deletion_timestamp(object).zip(old_grace) {
-        Some((at, old)) => meta::seconds_after(meta::seconds_after(at, old.saturating_neg()), grace),
+    let deletion_time = |grace: i64| match meta::deletion_timestamp(object).zip(old_grace) {
+        Some((deadline, old)) => meta::seconds_after(meta::seconds_after(deadline, old.saturating_neg()), grace),
         None => meta::seconds_after(now, grace),
     };
 
     let is_unblocked = finalizers.is_empty() || skiff_types::bug!("finalizers_ignored");
     if grace == 0 && is_unblocked && (is_marked || kind.rules.deletion() != Deletion::Graceful) {
-        let mut last = object.clone();
+        let mut final_state = object.clone();
         if old_grace.is_some_and(|old| old > 0) {
-            meta::set(&mut last, "deletionTimestamp", meta::format_time(until(0)));
-            meta::set(&mut last, "deletionGracePeriodSeconds", 0);
+            meta::set(&mut final_state, "deletionTimestamp", meta::format_time(deletion_time(0)));
+            meta::set(&mut final_state, "deletionGracePeriodSeconds", 0);
         }
-        return Step::Remove(last);
+        return Step::Remove(final_state);
     }
 
     if is_marked && old_grace.unwrap_or(0) == grace {
         return if new == *object { Step::Stay } else { Step::Mark(new) };
     }
-    meta::set(&mut new, "deletionTimestamp", meta::format_time(until(grace)));
+    meta::set(&mut new, "deletionTimestamp", meta::format_time(deletion_time(grace)));
     meta::set(&mut new, "deletionGracePeriodSeconds", grace);
     if meta::generation(object) > 0 {
         meta::set(&mut new, "generation", meta::generation(object) + 1);
@@ -91,7 +91,7 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
 }
 
 /// Plans the deletion of a Namespace or CRD, whose finalizers hold it until its content is gone.
-fn plan_emptied(kind: &Kind, object: &Value, mut new: Value, now: Timestamp) -> Step {
+fn plan_after_contents(kind: &Kind, object: &Value, mut new: Value, now: Timestamp) -> Step {
     if !meta::is_being_deleted(object) {
         meta::set(&mut new, "deletionTimestamp", meta::format_time(now));
         kind.rules.mark_terminating(&mut new, now);
@@ -137,30 +137,32 @@ pub async fn delete_one(
     let mut options = options.clone();
     let mut marked = None;
     let mut just_marked = None;
+
     for _ in 0..ATTEMPTS_MAX {
-        let found = match just_marked.take() {
-            Some(known) => Ok(known),
+        let lookup = match just_marked.take() {
+            Some(cached) => Ok(cached),
             None => {
                 let current = state.must_read(&kind, &namespace, name, Consistency::Linearizable).await;
                 current.map(|current| (current.decode(), current))
             }
         };
-        let found = found.and_then(|(object, current)| {
+        let lookup = lookup.and_then(|(object, current)| {
             check_preconditions(&kind, name, &object, &options).map(|()| (object, current))
         });
-        let (object, current) = match (found, &marked) {
+        let (object, current) = match (lookup, &marked) {
             // The agent finished the deletion first. The object is gone, or its name was reused.
-            (Err(status), Some(last)) if matches!(status.code(), 404 | 409) => {
-                return Ok(Reply::ok(&kind, Stored::clone(last)));
+            (Err(status), Some(final_state)) if matches!(status.code(), 404 | 409) => {
+                return Ok(Reply::ok(&kind, Stored::clone(final_state)));
             }
-            (found, _) => found?,
+            (lookup, _) => lookup?,
         };
         admit(state, call, &object, checks).await?;
+
         // Keep the stored version, so that deletion never depends on a conversion webhook.
         let encode = |object: &Value| Stored::encode(object, &kind.kind, meta::api_version(object));
         let step = plan(&kind, &object, &options, state.now());
         let mut write = Write { key: key.clone(), expected: current.revision, fence: call.fence, ..Default::default() };
-        let removed = matches!(step, Step::Remove(_));
+        let is_removal = matches!(step, Step::Remove(_));
         let is_finishing = matches!(&step, Step::Mark(new) if is_finished(&kind, new)) && !options.dry_run;
         let (bytes, mut new) = match step {
             Step::Stay => return Ok(Reply::ok(&kind, current)),
@@ -169,9 +171,9 @@ pub async fn delete_one(
                 write.value = Some(bytes.clone());
                 (bytes, new)
             }
-            Step::Remove(last) => {
+            Step::Remove(final_state) => {
                 write.claims = allocation::release(&kind, &object);
-                (encode(&last), last)
+                (encode(&final_state), final_state)
             }
         };
 
@@ -180,7 +182,7 @@ pub async fn delete_one(
             request_log::deletion(call, &object);
         }
         match committed {
-            Committed::Done(_) if removed && !kind.rules.is_returned_by_deletion() => {
+            Committed::Done(_) if is_removal && !kind.rules.is_returned_by_deletion() => {
                 let status = Status::deleted(&kind.group, &kind.plural, name, meta::uid(&object));
                 return Ok(Reply::success(status));
             }
@@ -206,9 +208,9 @@ async fn commit_step(state: &State, write: Write, bytes: Bytes, dry_run: bool) -
     if dry_run {
         return Ok(Committed::Done(Stored { bytes, revision: write.expected }));
     }
-    let removes = write.value.is_none();
+    let is_removal = write.value.is_none();
     Ok(match commit(state, write).await? {
-        Committed::Done(gone) if removes => Committed::Done(Stored { bytes, revision: gone.revision }),
+        Committed::Done(deleted) if is_removal => Committed::Done(Stored { bytes, revision: deleted.revision }),
         committed => committed,
     })
 }

@@ -17,14 +17,14 @@ const REQUIRE: &str = "RequireDualStack";
 /// # Errors
 /// 422: the Service requests a family that the cluster lacks, or contradicts itself.
 pub fn assign_families(config: &Config, call: &mut Call, new: &mut Value, old: Option<&Value>) -> Result<(), Status> {
-    let cluster = || config.service_cidrs().iter().map(ServiceCidr::family).collect::<Vec<_>>();
+    let cluster_families = || config.service_cidrs().iter().map(ServiceCidr::family).collect::<Vec<_>>();
     if call.kind.is("networking.k8s.io", "ServiceCIDR") && old.is_none() {
         let ranges = meta::list_at(new, &["spec", "cidrs"])
             .iter()
             .filter_map(|range| range.as_str()?.parse::<ServiceCidr>().ok());
-        for absent in ranges.map(|range| range.family()).filter(|family| !cluster().contains(family)) {
+        for family in ranges.map(|range| range.family()).filter(|family| !cluster_families().contains(family)) {
             call.warn(format!(
-                "spec.cidrs: the cluster has no {absent} range (--service-cidr), so no Service will get such an address"
+                "spec.cidrs: the cluster has no {family} range (--service-cidr), so no Service will get such an address"
             ));
         }
     }
@@ -33,7 +33,7 @@ pub fn assign_families(config: &Config, call: &mut Call, new: &mut Value, old: O
         return Ok(());
     }
 
-    let errors = complete(&cluster(), new, old);
+    let errors = complete(&cluster_families(), new, old);
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Service", meta::name(new), &errors)) }
 }
 
@@ -61,27 +61,30 @@ impl IpFamilySpec {
         if self.families.is_empty() {
             self.families.clone_from(&old.families);
         }
-        for (now, before) in [(&mut self.families, &old.families), (&mut self.ips, &old.ips)] {
-            if self.policy == SINGLE && now == before {
-                now.truncate(1);
-            } else if self.policy != SINGLE && before.starts_with(now) {
-                now.clone_from(before);
+        for (current, previous) in [(&mut self.families, &old.families), (&mut self.ips, &old.ips)] {
+            if self.policy == SINGLE && current == previous {
+                current.truncate(1);
+            } else if self.policy != SINGLE && previous.starts_with(current) {
+                current.clone_from(previous);
             }
         }
     }
 
-    /// `known` lists the allowed families.
-    fn errors(&self, known: &[&str], old: &IpFamilySpec) -> Vec<FieldError> {
+    /// Validates the settings against the `allowed` families.
+    fn errors(&self, allowed: &[&str], old: &IpFamilySpec) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let mut policy = |detail: &str| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &*self.policy, detail));
+        let mut reject_policy =
+            |detail: &str| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &*self.policy, detail));
         if self.policy == SINGLE && self.families.len() > 1 {
             let subject = if self.ips.len() > 1 { "cluster IPs" } else { "IP families" };
-            policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {subject} are specified"));
-        } else if self.policy == REQUIRE && known.len() < 2 {
-            policy("this cluster is not configured for dual-stack services");
+            reject_policy(&format!(
+                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {subject} are specified"
+            ));
+        } else if self.policy == REQUIRE && allowed.len() < 2 {
+            reject_policy("this cluster is not configured for dual-stack services");
         }
 
-        let is_unknown = |family: &Value| !known.iter().any(|known| family == known);
+        let is_unknown = |family: &Value| !allowed.iter().any(|allowed_family| family == allowed_family);
         for (index, family) in self.families.iter().enumerate().filter(|(_, family)| is_unknown(family)) {
             errors.push(FieldError::invalid(
                 format!("spec.ipFamilies[{index}]"),
@@ -90,11 +93,12 @@ impl IpFamilySpec {
             ));
         }
 
-        let mut ips = |detail: &str| errors.push(FieldError::invalid("spec.clusterIPs", json!(self.ips), detail));
+        let mut reject_ips =
+            |detail: &str| errors.push(FieldError::invalid("spec.clusterIPs", json!(self.ips), detail));
         if matches!(&self.ips[..], [first, second] if family_of(first) == family_of(second)) {
-            ips("may specify no more than one IP for each IP family");
-        } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(current, before)| current != before) {
-            ips("may not change once set");
+            reject_ips("may specify no more than one IP for each IP family");
+        } else if self.ips.get(1).zip(old.ips.get(1)).is_some_and(|(current, previous)| current != previous) {
+            reject_ips("may not change once set");
         }
         errors
     }
@@ -104,39 +108,42 @@ fn family_of(ip: &Value) -> Option<&'static str> {
     Some(family(ip.as_str()?.parse().ok()?))
 }
 
-fn complete(cluster: &[&str], service: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
+fn complete(cluster_families: &[&str], service: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
     // A headless Service without a selector may point anywhere.
     let is_unconstrained = meta::str_at(service, &["spec", "clusterIP"]) == "None"
         && meta::map_at(service, &["spec", "selector"]).is_none_or(|selector| selector.is_empty());
-    let further = ["IPv4", "IPv6"].into_iter().filter(|family| is_unconstrained && !cluster.contains(family));
-    let known: Vec<&str> = cluster.iter().copied().chain(further).collect();
+    let other_families =
+        ["IPv4", "IPv6"].into_iter().filter(|family| is_unconstrained && !cluster_families.contains(family));
+    let allowed: Vec<&str> = cluster_families.iter().copied().chain(other_families).collect();
 
-    let mut wanted = IpFamilySpec::of(service);
+    let mut requested = IpFamilySpec::of(service);
     let old = old.map(IpFamilySpec::of).unwrap_or_default();
-    wanted.inherit(&old);
-    if wanted.policy.is_empty() {
-        wanted.policy = if is_unconstrained && wanted.families.len() != 1 { REQUIRE } else { SINGLE }.into();
+    requested.inherit(&old);
+    if requested.policy.is_empty() {
+        requested.policy = if is_unconstrained && requested.families.len() != 1 { REQUIRE } else { SINGLE }.into();
     }
 
     // Unchanged settings stay valid even if the cluster's families changed.
-    if wanted != old {
-        wanted.families.extend(wanted.ips.iter().skip(wanted.families.len()).filter_map(family_of).map(Value::from));
-        let errors = wanted.errors(&known, &old);
+    if requested != old {
+        requested
+            .families
+            .extend(requested.ips.iter().skip(requested.families.len()).filter_map(family_of).map(Value::from));
+        let errors = requested.errors(&allowed, &old);
         if !errors.is_empty() {
             return errors;
         }
-        for family in known.into_iter().map(Value::from) {
-            if wanted.families.is_empty() || wanted.policy != SINGLE && !wanted.families.contains(&family) {
-                wanted.families.push(family);
+        for family in allowed.into_iter().map(Value::from) {
+            if requested.families.is_empty() || requested.policy != SINGLE && !requested.families.contains(&family) {
+                requested.families.push(family);
             }
         }
     }
 
     let spec = &mut service["spec"];
-    spec["ipFamilyPolicy"] = wanted.policy.into();
-    spec["ipFamilies"] = wanted.families.into();
-    if !wanted.ips.is_empty() {
-        spec["clusterIPs"] = wanted.ips.into();
+    spec["ipFamilyPolicy"] = requested.policy.into();
+    spec["ipFamilies"] = requested.families.into();
+    if !requested.ips.is_empty() {
+        spec["clusterIPs"] = requested.ips.into();
     }
     Vec::new()
 }

@@ -41,7 +41,7 @@ impl Document {
             return Err(Status::unsupported_media_type(ACCEPTED));
         };
         let decode_error = |problem: String| Status::bad_request(format!("error decoding patch: {problem}"));
-        let map = |bytes: &Bytes| -> Result<Value, Status> {
+        let parse_object = |bytes: &Bytes| -> Result<Value, Status> {
             let value = document::json(bytes).map_err(decode_error)?.value;
             match value {
                 Value::Null => Err(Status::bad_request("Invalid JSON Patch")),
@@ -57,15 +57,15 @@ impl Document {
             JSON => {
                 let value = document::json(bytes).map_err(decode_error)?.value;
                 if !value.is_array() {
-                    let found = json_type(&value);
+                    let actual_type = json_type(&value);
                     return Err(decode_error(format!(
-                        "json: cannot unmarshal {found} into Go value of type []handlers.jsonPatchOp"
+                        "json: cannot unmarshal {actual_type} into Go value of type []handlers.jsonPatchOp"
                     )));
                 }
                 Ok(Document::Json(bytes.clone()))
             }
-            MERGE => Ok(Document::Merge(map(bytes)?)),
-            STRATEGIC => Ok(Document::Strategic(map(bytes)?)),
+            MERGE => Ok(Document::Merge(parse_object(bytes)?)),
+            STRATEGIC => Ok(Document::Strategic(parse_object(bytes)?)),
             APPLY => {
                 let document = document::yaml(bytes).map_err(|problem| {
                     Status::bad_request(format!("error decoding YAML: error converting YAML to JSON: {problem}"))
@@ -145,10 +145,10 @@ pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Doc
         let error = FieldError::invalid("kind", meta::kind(&patched), format!("must be {}", kind.kind));
         return Err(Status::invalid(&kind.group, meta::kind(&patched), call.name(), &[error]));
     }
-    let is_other = |key: &str, expected: &str| patched.get(key).is_some_and(|found| found != "" && found != expected);
+    let differs = |key: &str, expected: &str| patched.get(key).is_some_and(|actual| actual != "" && actual != expected);
     // Upstream still converts from beta versions that it no longer serves, so old patch files keep working.
     let is_beta = kind.is_builtin() && meta::api_version(&patched).contains("beta");
-    if is_other("kind", &kind.kind) || (is_other("apiVersion", &kind.api_version()) && !is_beta) {
+    if differs("kind", &kind.kind) || (differs("apiVersion", &kind.api_version()) && !is_beta) {
         let reason = format!(
             "no kind {:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
             meta::kind(&patched),
@@ -249,7 +249,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
 /// Checks value formats, such as quantities, which the merge treats as plain strings.
 fn check_values(schema: &TypeDef, object: &Value) -> Result<(), Status> {
     let invalid = |(path, reason): (String, String)| Status::bad_request(format!("error decoding {path}: {reason}"));
-    schema.type_error_at(object).map_or(Ok(()), |found| Err(invalid(found)))
+    schema.type_error_at(object).map_or(Ok(()), |type_error| Err(invalid(type_error)))
 }
 
 /// Validates the type, name and namespace of an apply configuration.

@@ -18,16 +18,16 @@ use skiff_json::json;
 use skiff_store::{Error as StoreError, KeyRange, KeyValue, RangeRequest, RangeResponse, Revision};
 
 /// Keys read per batch when a selector may skip many.
-const CHUNK: usize = 500;
+const BATCH_KEYS: usize = 500;
 
 pub async fn get(state: &State, call: &Call) -> Result<Reply, Status> {
-    let fresh = freshness(state, call.query.text("resourceVersion")).await?;
-    let object = state.must_read(&call.kind, call.namespace(), call.name(), fresh).await?;
+    let consistency = consistency_for(state, call.query.text("resourceVersion")).await?;
+    let object = state.must_read(&call.kind, call.namespace(), call.name(), consistency).await?;
     Ok(Reply::ok(&call.kind, object))
 }
 
 /// The consistency that a resourceVersion implies. Waits until this member has reached it.
-async fn freshness(state: &State, version: &str) -> Result<Consistency, Status> {
+async fn consistency_for(state: &State, version: &str) -> Result<Consistency, Status> {
     match parse_version(version)? {
         None => Ok(Consistency::Linearizable),
         Some(0) => Ok(Consistency::Local),
@@ -59,28 +59,27 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
         text => Some(ContinueToken::decode(text).map_err(Status::bad_request)?),
     };
 
-    let is_exact = call.query.text("resourceVersionMatch") == "Exact"
-        || limit > 0
-            && call.query.text("resourceVersionMatch").is_empty()
-            && version.is_some_and(|version| version != 0);
+    let version_match = call.query.text("resourceVersionMatch");
+    let is_paged_at_version = limit > 0 && version.is_some_and(|version| version != 0);
+    let is_exact = version_match == "Exact" || version_match.is_empty() && is_paged_at_version;
     // At which revision to read, and how fresh "latest" has to be.
-    let (revision, fresh) = match (&token, version) {
+    let (revision, consistency) = match (&token, version) {
         (Some(token), _) => (token.revision.unwrap_or(0), Consistency::Linearizable),
         (None, Some(requested)) if is_exact && requested != 0 => {
             wait_for_revision(state, requested).await?;
             (requested, Consistency::Local)
         }
-        (None, _) => (0, freshness(state, call.query.text("resourceVersion")).await?),
+        (None, _) => (0, consistency_for(state, call.query.text("resourceVersion")).await?),
     };
 
     if revision == 0
         && token.is_none()
-        && let Some(listed) = pick_list(state, call, &selection, limit, fresh).await?
+        && let Some(list) = list_from_index(state, call, &selection, limit, consistency).await?
     {
-        return Ok(Reply::List(listed));
+        return Ok(Reply::List(list));
     }
 
-    let page = Page { selection: &selection, limit, revision, fresh, token };
+    let page = Page { selection: &selection, limit, revision, consistency, token };
     let mut list = read_list(state, call, &page).await?;
     if selection.needs_conversion() {
         let mut decrypted = list.decrypt()?;
@@ -92,21 +91,23 @@ pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
 }
 
 /// Lists through the selector index. Returns `None` if a scan is needed.
-async fn pick_list(
+async fn list_from_index(
     state: &State,
     call: &Call,
     selection: &Selection,
     limit: usize,
-    fresh: Consistency,
+    consistency: Consistency,
 ) -> Result<Option<List<RawItems>>, Status> {
     let prefix = keys::scope(&call.kind, call.key_namespace());
     let Some(query) = selection.index_query(&prefix) else { return Ok(None) };
     let since = state.now().as_second();
-    let Some((picked, at)) = state.selector_cache.pick(&state.store, &call.kinds, &query, fresh).await else {
+    let Some((indexed_keys, revision)) =
+        state.selector_cache.pick(&state.store, &call.kinds, &query, consistency).await
+    else {
         return Ok(None);
     };
 
-    let mut matching_keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
+    let mut matching_keys: Vec<String> = indexed_keys.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
     matching_keys.retain(|key| selection.key_matches(key.as_bytes()));
     let has_more = limit > 0 && matching_keys.len() > limit;
     if has_more {
@@ -115,19 +116,19 @@ async fn pick_list(
 
     let mut pairs = Vec::with_capacity(matching_keys.len());
     // Read in batches, so that writers are not blocked for long.
-    for part in matching_keys.chunks(CHUNK) {
-        match state.store.pairs_sealed(part.iter().map(String::as_bytes), at) {
+    for chunk in matching_keys.chunks(BATCH_KEYS) {
+        match state.store.pairs_sealed(chunk.iter().map(String::as_bytes), revision) {
             // The index's revision was compacted during an idle period, so fall back to a scan.
             Err(ObjectsError::Store(StoreError::Compacted { .. })) => return Ok(None),
-            found => pairs.extend(found.map_err(store_status)?),
+            result => pairs.extend(result.map_err(store_status)?),
         }
     }
 
     let continue_token = match pairs.last().filter(|_| has_more) {
         Some(last) => {
-            let key = after(last);
+            let key = key_after(last);
             let start = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(&key)).into_owned();
-            ContinueToken { revision: Some(at), start, since }.encode()
+            ContinueToken { revision: Some(revision), start, since }.encode()
         }
         None => String::new(),
     };
@@ -136,7 +137,7 @@ async fn pick_list(
     for kv in &pairs {
         items.push(kv);
     }
-    Ok(Some(List { kind: call.kind.clone(), items, revision: at, continue_token, remaining: None }))
+    Ok(Some(List { kind: call.kind.clone(), items, revision, continue_token, remaining: None }))
 }
 
 /// The parameters of one list page.
@@ -146,27 +147,27 @@ struct Page<'a> {
     limit: usize,
     /// 0 for the newest.
     revision: Revision,
-    fresh: Consistency,
+    consistency: Consistency,
     token: Option<ContinueToken>,
 }
 
 impl Page<'_> {
     /// The batch size. With a limit and a selector, batches are read until the page is full.
-    fn pairs_at_once(&self) -> usize {
+    fn batch_size(&self) -> usize {
         match (self.limit, self.selection.is_everything()) {
             (0, _) => 0,
             (limit, true) => limit,
-            (limit, false) => limit.max(CHUNK),
+            (limit, false) => limit.max(BATCH_KEYS),
         }
     }
 
     /// Adds the matching pairs. Returns the index of the last one if the page is full.
     fn take(&self, pairs: &[KeyValue], store: &ObjectStore, items: &mut RawItems) -> Result<Option<usize>, Status> {
         // Decrypt only for matching; the plaintext is not retained.
-        let open =
+        let decrypt =
             |kv: &KeyValue| store.decrypt(kv).map(|value| KeyValue { value, ..kv.clone() }).map_err(store_status);
         for (index, kv) in pairs.iter().enumerate() {
-            if self.selection.is_everything() || self.selection.matches(&open(kv)?) {
+            if self.selection.is_everything() || self.selection.matches(&decrypt(kv)?) {
                 items.push(kv);
             }
             if self.limit > 0 && items.len() == self.limit {
@@ -178,8 +179,8 @@ impl Page<'_> {
 
     /// When the first page was read, which is the age of the list.
     fn since(&self, state: &State) -> i64 {
-        let first = self.token.as_ref().filter(|token| token.revision.is_some());
-        first.map_or_else(|| state.now().as_second(), |token| token.since)
+        let pinned_token = self.token.as_ref().filter(|token| token.revision.is_some());
+        pinned_token.map_or_else(|| state.now().as_second(), |token| token.since)
     }
 }
 
@@ -197,13 +198,13 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
     // The start of this page, where the client resumes if the revision is compacted.
     let page_start = range.clone();
     let mut items = RawItems::of(&state.store);
-    let mut at = page.revision;
+    let mut revision = page.revision;
     loop {
         let request = RangeRequest {
             range: range.clone(),
-            limit: page.pairs_at_once(),
-            revision: at,
-            serializable: page.fresh == Consistency::Local,
+            limit: page.batch_size(),
+            revision,
+            serializable: page.consistency == Consistency::Local,
             ..Default::default()
         };
 
@@ -213,8 +214,8 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
             }
             other => other.map_err(store_status)?,
         };
-        if at == 0 {
-            at = response.revision;
+        if revision == 0 {
+            revision = response.revision;
         }
 
         let last_taken = page.take(&response.kvs, &state.store, &mut items)?;
@@ -223,10 +224,10 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
             continue;
         }
         let (continue_token, remaining) = match last_taken {
-            Some(index) => page_end(&response, index, &prefix, (at, since), page.selection),
+            Some(index) => page_end(&response, index, &prefix, (revision, since), page.selection),
             None => (String::new(), None),
         };
-        return Ok(List { kind: call.kind.clone(), items, revision: at, continue_token, remaining });
+        return Ok(List { kind: call.kind.clone(), items, revision, continue_token, remaining });
     }
 }
 
@@ -235,30 +236,30 @@ fn page_end(
     response: &RangeResponse,
     index: usize,
     prefix: &str,
-    (at, since): (Revision, i64),
+    (revision, since): (Revision, i64),
     selection: &Selection,
 ) -> (String, Option<usize>) {
-    let left = response.count - index - 1;
-    if left == 0 {
+    let remaining = response.count - index - 1;
+    if remaining == 0 {
         return (String::new(), None);
     }
-    let key = after(&response.kvs[index]);
+    let key = key_after(&response.kvs[index]);
     let start = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(&key)).into_owned();
-    let token = ContinueToken { revision: Some(at), start, since }.encode();
-    (token, selection.is_everything().then_some(left))
+    let token = ContinueToken { revision: Some(revision), start, since }.encode();
+    (token, selection.is_everything().then_some(remaining))
 }
 
 /// The first key after this one.
-fn after(kv: &KeyValue) -> Vec<u8> {
+fn key_after(kv: &KeyValue) -> Vec<u8> {
     let mut key = kv.key.to_vec();
     key.push(0);
     key
 }
 
 fn too_old(token: Option<&ContinueToken>, prefix: &str, range: &KeyRange) -> Status {
-    let Some(_) = token else {
+    if token.is_none() {
         return Status::expired("The resourceVersion for the provided list is too old.");
-    };
+    }
 
     let mut status = Status::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without \

@@ -38,30 +38,30 @@ pub struct Changed {
 pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;
     let (revision, stored) = stored_for_comparison(state, call).await.unwrap_or_default();
-    let mut sent = decode::successor(call, &call.kind.clone(), &stored)?;
-    check_name(call, &sent)?;
-    create::check_namespace(call, &mut sent)?;
-    defaults::apply_to_changes(&call.kind, &mut sent, &stored);
+    let mut submitted = decode::successor(call, &call.kind.clone(), &stored)?;
+    check_name(call, &submitted)?;
+    create::check_namespace(call, &mut submitted)?;
+    defaults::apply_to_changes(&call.kind, &mut submitted, &stored);
 
     if call.kind.rules.allows_create_on_update() && call.info.subresource.is_empty() {
-        let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
-        if found.is_none() {
-            if !matches!(meta::resource_version(&sent), "" | "0") {
+        let existing = state.read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
+        if existing.is_none() {
+            if !matches!(meta::resource_version(&submitted), "" | "0") {
                 return Err(call.conflict(call.name(), "StorageError: invalid object, Code: 4, Key: , ResourceVersion: 0, AdditionalErrorMsg: Precondition failed"));
             }
             create::authorize_create(state, call).await?;
-            meta::unset(&mut sent, "resourceVersion");
-            return create::insert(state, call, sent, true).await;
+            meta::unset(&mut submitted, "resourceVersion");
+            return create::insert(state, call, submitted, true).await;
         }
     }
 
     // Inside the change, so that a missing object is reported as missing.
     change_decoded(state, call, Some((revision, stored)), |call, _| {
-        if call.kind.rules.requires_resource_version() && matches!(meta::resource_version(&sent), "" | "0") {
+        if call.kind.rules.requires_resource_version() && matches!(meta::resource_version(&submitted), "" | "0") {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
             return Err(Status::invalid(&call.kind.group, &call.kind.plural, call.name(), &[error]));
         }
-        Ok(Changed { object: sent.clone(), tracked: false })
+        Ok(Changed { object: submitted.clone(), tracked: false })
     })
     .await
 }
@@ -72,23 +72,23 @@ async fn stored_for_comparison(state: &State, call: &Call) -> Option<(Revision, 
     if !matches!(call.body, Body::Value(_)) || !call.kind.is_builtin() {
         return None;
     }
-    let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Local).await;
-    let found = found.ok().flatten().map(|stored| (stored.revision, claim_times::hide(stored, &call.kind).decode()));
-    found.filter(|(_, found)| call.kind.is_version(meta::api_version(found)))
+    let result = state.read(&call.kind, call.namespace(), call.name(), Consistency::Local).await;
+    let decoded = result.ok().flatten().map(|stored| (stored.revision, claim_times::hide(stored, &call.kind).decode()));
+    decoded.filter(|(_, object)| call.kind.is_version(meta::api_version(object)))
 }
 
 /// The name of the body must be that of the path.
 pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
     let object_name = meta::name(object);
-    let wanted = call.name();
+    let path_name = call.name();
     if object_name.is_empty() {
         return Err(Status::bad_request(format!(
-            "the name of the object ({wanted} based on URL) was undeterminable: name must be provided"
+            "the name of the object ({path_name} based on URL) was undeterminable: name must be provided"
         )));
     }
-    if object_name != wanted {
+    if object_name != path_name {
         return Err(Status::bad_request(format!(
-            "the name of the object ({object_name}) does not match the name on the URL ({wanted})"
+            "the name of the object ({object_name}) does not match the name on the URL ({path_name})"
         )));
     }
     Ok(())
@@ -98,9 +98,9 @@ pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
 pub async fn change(
     state: &State,
     call: &mut Call,
-    make: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
+    build_change: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
 ) -> Result<Reply, Status> {
-    change_decoded(state, call, None, make).await
+    change_decoded(state, call, None, build_change).await
 }
 
 /// `decoded` is a version of the object that need not be decoded again if it is the current one.
@@ -108,15 +108,15 @@ async fn change_decoded(
     state: &State,
     call: &mut Call,
     mut decoded: Option<(Revision, Value)>,
-    mut make: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
+    mut build_change: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
 ) -> Result<Reply, Status> {
     let kind = call.kind.clone();
     let key = keys::object(&kind, call.namespace(), call.name());
     for attempt in 0..ATTEMPTS_MAX {
-        let fresh =
+        let consistency =
             if attempt == 0 && state.store.revision() > 0 { Consistency::Local } else { Consistency::Linearizable };
-        let mut current = state.read_key(&key, fresh).await?;
-        if current.is_none() && fresh == Consistency::Local {
+        let mut current = state.read_key(&key, consistency).await?;
+        if current.is_none() && consistency == Consistency::Local {
             current = state.read_key(&key, Consistency::Linearizable).await?;
         }
         let current = current.ok_or_else(|| call.not_found())?;
@@ -126,12 +126,12 @@ async fn change_decoded(
             None => convert::object_to_kind(&state.converter, &kind, current.clone()).await?.decode(),
         };
 
-        let outcome = attempt_change(state, call, &key, &current, &old, &mut make).await;
+        let outcome = attempt_change(state, call, &key, &current, &old, &mut build_change).await;
         match outcome {
             Ok(Some(reply)) => return Ok(reply),
             Ok(None) => {}
             // The local read may have been stale, so only return an error that holds for the latest version.
-            Err(status) if fresh == Consistency::Local => {
+            Err(status) if consistency == Consistency::Local => {
                 let latest = state.read_key(&key, Consistency::Linearizable).await?;
                 if latest.as_ref().map(|latest| latest.revision) == Some(current.revision) {
                     return Err(status);
@@ -145,8 +145,8 @@ async fn change_decoded(
 
 /// Whether two encodings are equal, ignoring key order.
 fn is_same(left: &[u8], right: &[u8]) -> bool {
-    let value = |bytes| skiff_objects::size::parse_stored(bytes).ok();
-    left == right || left.len() == right.len() && value(left).is_some_and(|parsed| Some(parsed) == value(right))
+    let parse = |bytes| skiff_objects::size::parse_stored(bytes).ok();
+    left == right || left.len() == right.len() && parse(left).is_some_and(|parsed| Some(parsed) == parse(right))
 }
 
 /// Checks the UID and resourceVersion preconditions.
@@ -206,10 +206,10 @@ async fn attempt_change(
     key: &str,
     current: &Stored,
     old: &Value,
-    make: &mut impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
+    build_change: &mut impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
 ) -> Result<Option<Reply>, Status> {
     let kind = call.kind.clone();
-    let Changed { object: mut new, tracked } = make(call, old)?;
+    let Changed { object: mut new, tracked } = build_change(call, old)?;
     check_preconditions(call, &new, old, current.revision)?;
 
     claim_times::remove(&mut new, &kind);

@@ -63,8 +63,8 @@ async fn admin_access(
     old: Option<&Value>,
 ) -> Result<Option<FieldError>, Status> {
     let Some(field) = new_admin_access(new, old) else { return Ok(None) };
-    let found = state.read_key(&keys::object_of("", "namespaces", "", namespace), Consistency::Linearizable).await?;
-    let is_allowed = found.is_some_and(|found| meta::label(&found.decode(), ADMIN_ACCESS_LABEL) == Some("true"));
+    let stored = state.read_key(&keys::object_of("", "namespaces", "", namespace), Consistency::Linearizable).await?;
+    let is_allowed = stored.is_some_and(|stored| meta::label(&stored.decode(), ADMIN_ACCESS_LABEL) == Some("true"));
     let detail = format!("admin access to devices requires the label `{ADMIN_ACCESS_LABEL}: true` on the namespace");
     Ok((!is_allowed).then(|| FieldError::forbidden(field, detail)))
 }
@@ -79,11 +79,11 @@ fn new_admin_access(new: &Value, old: Option<&Value>) -> Option<String> {
         return Some(format!("spec.devices.requests[{index}].adminAccess"));
     };
 
-    let granted = |claim: &Value| {
+    let admin_access_index = |claim: &Value| {
         let results = meta::list_at(claim, &["status", "allocation", "devices", "results"]);
         results.iter().position(|result| meta::bool_at(result, &["adminAccess"]))
     };
-    let index = granted(new).filter(|_| granted(old).is_none())?;
+    let index = admin_access_index(new).filter(|_| admin_access_index(old).is_none())?;
     Some(format!("status.allocation.devices.results[{index}].adminAccess"))
 }
 

@@ -21,18 +21,18 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The media type and streaming body of a watch.
 pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Result<(&'static str, Body), Status> {
-    let events = EventEncoder { kind: stream.kind.clone(), output, include: Include::parse(include)?, is_first: true };
-    let chunks = stream::unfold((stream, events), async |(mut stream, mut events)| {
+    let encoder = EventEncoder { kind: stream.kind.clone(), output, include: Include::parse(include)?, is_first: true };
+    let chunks = stream::unfold((stream, encoder), async |(mut stream, mut encoder)| {
         let first = stream.next().await?;
         let mut chunk = Vec::with_capacity(if stream.has_ready() { CHUNK_BYTES + CHUNK_BYTES / 4 } else { 0 });
-        events.write(&mut chunk, first);
+        encoder.write(&mut chunk, first);
         while chunk.len() < CHUNK_BYTES && stream.has_ready() {
             match stream.next().await {
-                Some(notice) => events.write(&mut chunk, notice),
+                Some(event) => encoder.write(&mut chunk, event),
                 None => break,
             }
         }
-        Some((Ok::<_, Infallible>(Bytes::from(chunk)), (stream, events)))
+        Some((Ok::<_, Infallible>(Bytes::from(chunk)), (stream, encoder)))
     });
 
     let media = match output.format {
@@ -54,16 +54,16 @@ struct EventEncoder {
 }
 
 impl EventEncoder {
-    fn write(&mut self, out: &mut Vec<u8>, notice: WatchEvent) {
+    fn write(&mut self, out: &mut Vec<u8>, event: WatchEvent) {
         match self.output.format {
-            Format::Protobuf => self.write_protobuf(out, notice),
-            _ => self.write_json(out, notice),
+            Format::Protobuf => self.write_protobuf(out, event),
+            _ => self.write_json(out, event),
         }
     }
 
-    fn write_protobuf(&self, out: &mut Vec<u8>, notice: WatchEvent) {
+    fn write_protobuf(&self, out: &mut Vec<u8>, event: WatchEvent) {
         let document = |value: Value| protobuf::document(value.to_string().as_bytes()).unwrap_or_default();
-        let encoded = match notice {
+        let encoded = match event {
             WatchEvent::Change { change, object } => {
                 protobuf::object(&self.kind, &object, self.output.shape).map(|object| (change.name(), object))
             }
@@ -77,8 +77,8 @@ impl EventEncoder {
         protobuf::event(out, name, &object);
     }
 
-    fn write_json(&mut self, out: &mut Vec<u8>, notice: WatchEvent) {
-        match notice {
+    fn write_json(&mut self, out: &mut Vec<u8>, event: WatchEvent) {
+        match event {
             WatchEvent::Change { change, object } => {
                 out.reserve(object.bytes.len() + 80);
                 for part in ["{\"type\":\"", change.name(), "\",\"object\":"] {
@@ -114,7 +114,8 @@ impl EventEncoder {
 
     fn table(&mut self, rows: Vec<Value>, revision: Revision, beta: bool) -> Value {
         let metadata = json!({"resourceVersion": revision.to_string()});
-        table_of(&self.kind, rows, metadata, beta, std::mem::take(&mut self.is_first))
+        let has_columns = std::mem::take(&mut self.is_first);
+        table_of(&self.kind, rows, metadata, beta, has_columns)
     }
 
     /// A bookmark object, which holds only the resourceVersion reached.

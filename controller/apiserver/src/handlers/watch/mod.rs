@@ -73,19 +73,19 @@ pub enum WatchEvent {
 pub struct WatchStream {
     pub kind: Arc<Kind>,
     selection: Selection,
-    served: KindMonitor,
+    kind_monitor: KindMonitor,
     watcher: Option<Watcher>,
     ready: VecDeque<WatchEvent>,
     /// The state for webhook conversion, if the kind needs it.
     converter: Option<Arc<State>>,
     /// The number of queued events that are already converted.
     converted: usize,
-    bookmarks: bool,
+    allows_bookmarks: bool,
     next_bookmark: Instant,
     deadline: Instant,
-    seen: Revision,
+    last_seen: Revision,
     last_bookmark: Revision,
-    failed: bool,
+    has_failed: bool,
     renewals: Option<Renewals>,
 }
 
@@ -146,23 +146,26 @@ pub async fn open(
 ) -> Result<WatchStream, Status> {
     let range = selection.range(kind, namespace);
     let mut ready = VecDeque::new();
-    let mut from = options.version;
+    let mut last_revision = options.version;
     if options.initial {
         wait_for_revision(state, options.version).await?;
-        let fresh = if options.version == 0 && !options.initial_bookmark {
+        let consistency = if options.version == 0 && !options.initial_bookmark {
             Consistency::Linearizable
         } else {
             Consistency::Local
         };
-        let request =
-            RangeRequest { range: range.clone(), serializable: fresh == Consistency::Local, ..Default::default() };
+        let request = RangeRequest {
+            range: range.clone(),
+            serializable: consistency == Consistency::Local,
+            ..Default::default()
+        };
         let response = state.store.range(request).await.map_err(store_status)?;
         for kv in response.kvs.iter().filter(|kv| selection.matches(kv)) {
             ready.push_back(WatchEvent::Change { change: Change::Added, object: Stored::of(kv) });
         }
-        from = response.revision;
+        last_revision = response.revision;
         if options.initial_bookmark {
-            ready.push_back(WatchEvent::Bookmark { revision: from, initial_end: true });
+            ready.push_back(WatchEvent::Bookmark { revision: last_revision, initial_end: true });
         }
     }
 
@@ -171,8 +174,8 @@ pub async fn open(
         range: range.clone(),
         due: Instant::now() + RENEW_INTERVAL,
     });
-    let watcher = state.store.watch(WatchRequest { range, start_revision: from.saturating_add(1) }).await;
-    let (watcher, failed) = match watcher {
+    let watcher = state.store.watch(WatchRequest { range, start_revision: last_revision.saturating_add(1) }).await;
+    let (watcher, has_failed) = match watcher {
         Ok(watcher) => (Some(watcher), false),
         Err(error) => {
             ready.push_back(WatchEvent::Error(watch_status(&error, options.version)));
@@ -186,17 +189,17 @@ pub async fn open(
     Ok(WatchStream {
         kind: kind.clone(),
         selection,
-        served: KindMonitor::follow(state.store.kinds(), kind),
+        kind_monitor: KindMonitor::follow(state.store.kinds(), kind),
         watcher,
         ready,
         converter: kind.rules.conversion().map(|_| state.clone()),
         converted: 0,
-        bookmarks: options.bookmarks,
+        allows_bookmarks: options.bookmarks,
         next_bookmark: now + BOOKMARK_INTERVAL,
         deadline: now + lifetime,
-        seen: from,
-        last_bookmark: from,
-        failed,
+        last_seen: last_revision,
+        last_bookmark: last_revision,
+        has_failed,
         renewals,
     })
 }
@@ -236,7 +239,7 @@ impl WatchStream {
                 Some(watch_event) => return Some(watch_event),
                 None => {}
             }
-            if self.failed {
+            if self.has_failed {
                 return None;
             }
 
@@ -248,27 +251,27 @@ impl WatchStream {
             }
 
             let watcher = self.watcher.as_mut()?;
-            let wake = if self.bookmarks { self.deadline.min(self.next_bookmark) } else { self.deadline };
+            let wake_at = if self.allows_bookmarks { self.deadline.min(self.next_bookmark) } else { self.deadline };
             let next = tokio::select! {
                 biased;
                 // The CRD changed, so the client must restart the watch.
-                is_gone = self.served.ended() => {
+                is_gone = self.kind_monitor.ended() => {
                     if !is_gone {
                         return self.end();
                     }
                     self.drain_final_events();
                     continue;
                 }
-                () = tokio::time::sleep_until(due.unwrap_or(wake)), if due.is_some() => continue,
-                next = tokio::time::timeout_at(wake, watcher.next()) => next,
+                () = tokio::time::sleep_until(due.unwrap_or(wake_at)), if due.is_some() => continue,
+                next = tokio::time::timeout_at(wake_at, watcher.next()) => next,
             };
             match next {
                 Ok(next) => self.receive(next),
                 Err(_) if Instant::now() >= self.deadline => return self.end(),
                 Err(_) => {
                     self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
-                    self.last_bookmark = self.seen;
-                    return Some(WatchEvent::Bookmark { revision: self.seen, initial_end: false });
+                    self.last_bookmark = self.last_seen;
+                    return Some(WatchEvent::Bookmark { revision: self.last_seen, initial_end: false });
                 }
             }
         }
@@ -281,24 +284,24 @@ impl WatchStream {
         let request = RangeRequest { range: range.clone(), serializable: true, ..Default::default() };
         let leases = state.store.range(request).await.map(|response| response.kvs).unwrap_or_default();
         *due = Instant::now() + RENEW_INTERVAL;
-        for kv in leases.iter().filter(|kv| kv.mod_revision <= self.seen && self.selection.matches(kv)) {
-            let renewed = node_leases::renewed(state, &Stored::at(kv, self.seen), RENEW_INTERVAL);
+        for kv in leases.iter().filter(|kv| kv.mod_revision <= self.last_seen && self.selection.matches(kv)) {
+            let renewed = node_leases::renewed(state, &Stored::at(kv, self.last_seen), RENEW_INTERVAL);
             self.ready.extend(renewed.map(|object| WatchEvent::Change { change: Change::Modified, object }));
         }
     }
 
     fn receive(&mut self, next: Result<WatchBatch, WatchError>) {
         match next {
-            Ok(batch) => self.take(&batch),
+            Ok(batch) => self.queue_batch(&batch),
             Err(error) => {
-                self.failed = true;
-                self.ready.push_back(WatchEvent::Error(watch_status(&error, self.seen)));
+                self.has_failed = true;
+                self.ready.push_back(WatchEvent::Error(watch_status(&error, self.last_seen)));
             }
         }
     }
 
-    fn take(&mut self, batch: &WatchBatch) {
-        self.seen = self.seen.max(batch.revision);
+    fn queue_batch(&mut self, batch: &WatchBatch) {
+        self.last_seen = self.last_seen.max(batch.revision);
         for event in &batch.events {
             match (self.watch_event(event), &event.prev) {
                 // Whether the object matched before and matches now shows only after conversion: see
@@ -319,16 +322,16 @@ impl WatchStream {
     fn drain_final_events(&mut self) {
         let Some(mut watcher) = self.watcher.take() else { return };
         while let Ok(Some(batch)) = watcher.try_next() {
-            self.take(&batch);
+            self.queue_batch(&batch);
         }
     }
 
     /// Ends the watch, with a final bookmark if the client wants one.
     fn end(&mut self) -> Option<WatchEvent> {
         self.watcher = None;
-        let needs_bookmark = self.bookmarks && self.seen > self.last_bookmark;
-        self.last_bookmark = self.seen;
-        needs_bookmark.then_some(WatchEvent::Bookmark { revision: self.seen, initial_end: false })
+        let needs_bookmark = self.allows_bookmarks && self.last_seen > self.last_bookmark;
+        self.last_bookmark = self.last_seen;
+        needs_bookmark.then_some(WatchEvent::Bookmark { revision: self.last_seen, initial_end: false })
     }
 
     /// Whether an event is available without waiting.
@@ -336,7 +339,7 @@ impl WatchStream {
         // A watch that fell behind sends several of the store's batches in one write.
         while self.ready.is_empty()
             && let Some(next) =
-                self.watcher.as_mut().filter(|_| !self.failed).and_then(|from| from.try_next().transpose())
+                self.watcher.as_mut().filter(|_| !self.has_failed).and_then(|watcher| watcher.try_next().transpose())
         {
             self.receive(next);
         }
@@ -347,12 +350,12 @@ impl WatchStream {
     async fn convert(&mut self, state: &State) {
         let splits_pair =
             matches!(self.ready.get(CONVERSION_BATCH_MAX), Some(WatchEvent::Change { change: Change::Added, .. }));
-        let first = self.ready.iter().take(CONVERSION_BATCH_MAX + usize::from(splits_pair));
-        let objects = first.clone().filter_map(|watch_event| match watch_event {
+        let batch = self.ready.iter().take(CONVERSION_BATCH_MAX + usize::from(splits_pair));
+        let objects = batch.clone().filter_map(|watch_event| match watch_event {
             WatchEvent::Change { object, .. } => Some(object.clone()),
             _ => None,
         });
-        let count = first.count();
+        let count = batch.count();
         let objects = objects.collect();
 
         // Nothing is modified before the webhook responds, which keeps this cancel safe.
@@ -373,7 +376,7 @@ impl WatchStream {
             Err(status) => {
                 self.ready = [WatchEvent::Error(status)].into();
                 self.converted = 1;
-                self.failed = true;
+                self.has_failed = true;
             }
         }
     }

@@ -16,16 +16,16 @@ const BYTES_MAX: usize = 1 << 20;
 /// # Errors
 /// The URL and the cause. A URL or a redirect that is not HTTPS is an error.
 pub async fn download(url: &str, ca: &[u8]) -> Result<Vec<u8>, String> {
-    let failed = |reason: String| format!("GET {url}: {reason}");
-    let parsed = Url::parse(url).map_err(|error| failed(error.to_string()))?;
-    let tls = trust::client(ca, &Credentials::default()).map_err(failed)?;
+    let describe_error = |reason: String| format!("GET {url}: {reason}");
+    let parsed = Url::parse(url).map_err(|error| describe_error(error.to_string()))?;
+    let tls = trust::client(ca, &Credentials::default()).map_err(describe_error)?;
     let mut builder = Client::builder().tls_backend_preconfigured(tls).https_only(true).timeout(TIMEOUT);
     let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']);
     if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
         builder = builder.no_proxy();
     }
 
-    let fetched = async {
+    let fetch = async {
         let mut response = builder.build()?.get(parsed).send().await?.error_for_status()?;
         let mut body = Vec::new();
         while body.len() <= BYTES_MAX
@@ -35,8 +35,10 @@ pub async fn download(url: &str, ca: &[u8]) -> Result<Vec<u8>, String> {
         }
         Ok::<_, reqwest::Error>(body)
     };
-    match fetched.await {
-        Ok(body) if body.len() > BYTES_MAX => Err(failed(format!("the response has more than {BYTES_MAX} bytes"))),
-        fetched => fetched.map_err(|error| failed(cause(&error))),
+    match fetch.await {
+        Ok(body) if body.len() > BYTES_MAX => {
+            Err(describe_error(format!("the response has more than {BYTES_MAX} bytes")))
+        }
+        result => result.map_err(|error| describe_error(cause(&error))),
     }
 }

@@ -76,8 +76,8 @@ pub enum DialTarget {
 }
 
 impl From<Backend> for DialTarget {
-    fn from(behind: Backend) -> DialTarget {
-        match behind {
+    fn from(backend: Backend) -> DialTarget {
+        match backend {
             Backend::Pod { namespace, name, port } => DialTarget::Pod { namespace, name, port },
             Backend::Address { host, port } => DialTarget::Address { host, port },
         }
@@ -107,7 +107,7 @@ impl Dialer {
 
     /// Connects to the target. Fails with 503 if it is unreachable.
     pub async fn dial(&self, destination: &DialTarget) -> Result<Connection, Status> {
-        let connected = async {
+        let connect = async {
             match destination {
                 DialTarget::Address { host, port } => dial_address(host, *port).await,
                 DialTarget::Pod { namespace, name, port } => self.dial_pod(namespace, name, *port).await,
@@ -125,7 +125,7 @@ impl Dialer {
             }
         };
 
-        tokio::time::timeout(DIAL_TIMEOUT, connected).await.unwrap_or_else(|_| {
+        tokio::time::timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(|_| {
             Err(Status::service_unavailable(format!(
                 "no connection to {destination} within {} s",
                 DIAL_TIMEOUT.as_secs()

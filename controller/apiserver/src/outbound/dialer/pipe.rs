@@ -19,50 +19,50 @@ pub struct Pipe {
     send: PollSender<Frame>,
     receive: mpsc::Receiver<Frame>,
     /// Received data that has not been read yet.
-    rest: Bytes,
+    unread: Bytes,
     /// Whether the write side has been shut down.
-    is_shut: bool,
+    is_shut_down: bool,
 }
 
 impl Pipe {
     pub fn of(stream: NodeStream) -> Pipe {
-        Pipe { send: PollSender::new(stream.send), receive: stream.receive, rest: Bytes::new(), is_shut: false }
+        Pipe { send: PollSender::new(stream.send), receive: stream.receive, unread: Bytes::new(), is_shut_down: false }
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>, frame: impl FnOnce() -> Frame) -> Poll<io::Result<()>> {
-        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        ready!(self.send.poll_reserve(cx)).map_err(gone)?;
-        Poll::Ready(self.send.send_item(frame()).map_err(gone))
+        let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        ready!(self.send.poll_reserve(cx)).map_err(broken_pipe)?;
+        Poll::Ready(self.send.send_item(frame()).map_err(broken_pipe))
     }
 }
 
 impl AsyncRead for Pipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.rest.is_empty() {
+        while self.unread.is_empty() {
             match ready!(self.receive.poll_recv(cx)) {
                 None => return Poll::Ready(Ok(())),
-                Some(Frame { channel: channel::DATA, data }) => self.rest = data,
+                Some(Frame { channel: channel::DATA, data }) => self.unread = data,
                 // The agent's final status: the pod was unreachable, or the connection closed.
                 Some(Frame { channel: channel::ERROR, data }) => {
-                    let ended = stream::parse_final_status(&data).map_err(|status| io::Error::other(status.message));
-                    return Poll::Ready(ended);
+                    let result = stream::parse_final_status(&data).map_err(|status| io::Error::other(status.message));
+                    return Poll::Ready(result);
                 }
                 Some(_) => {}
             }
         }
 
-        let take = self.rest.len().min(buffer.remaining());
-        buffer.put_slice(&self.rest[..take]);
-        self.rest.advance(take);
+        let length = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..length]);
+        self.unread.advance(length);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Pipe {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let piece = &data[..data.len().min(FRAME_BYTES_MAX)];
-        ready!(self.poll_send(cx, || Frame { channel: channel::DATA, data: Bytes::copy_from_slice(piece) }))?;
-        Poll::Ready(Ok(piece.len()))
+        let chunk = &data[..data.len().min(FRAME_BYTES_MAX)];
+        ready!(self.poll_send(cx, || Frame { channel: channel::DATA, data: Bytes::copy_from_slice(chunk) }))?;
+        Poll::Ready(Ok(chunk.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -71,11 +71,11 @@ impl AsyncWrite for Pipe {
 
     /// Half-closes the connection. The response can still be read.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.is_shut {
-            let end = || Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) };
+        if !self.is_shut_down {
+            let close_frame = || Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) };
             // Ignore the error if the peer is already gone.
-            let _ = ready!(self.poll_send(cx, end));
-            self.is_shut = true;
+            let _ = ready!(self.poll_send(cx, close_frame));
+            self.is_shut_down = true;
         }
         Poll::Ready(Ok(()))
     }

@@ -39,8 +39,8 @@ struct EndpointPool {
 }
 
 impl ConnectionPool {
-    fn with<T>(&self, act: impl FnOnce(&mut PoolState) -> T) -> T {
-        act(&mut self.0.lock())
+    fn with<T>(&self, action: impl FnOnce(&mut PoolState) -> T) -> T {
+        action(&mut self.0.lock())
     }
 
     /// The TLS configuration for an endpoint.
@@ -48,15 +48,15 @@ impl ConnectionPool {
     /// # Errors
     /// Its CA bundle is invalid.
     pub fn tls(&self, endpoint: &WebhookEndpoint) -> Result<Arc<ClientConfig>, String> {
-        let (tls, start_sweeper) = self.with(|state| {
+        let (tls, should_start_sweeper) = self.with(|state| {
             let tls = match state.servers.entry(endpoint.clone()) {
                 Entry::Occupied(mut pooled) => {
                     pooled.get_mut().last_used = Instant::now();
                     pooled.get().tls.clone()
                 }
-                Entry::Vacant(free) => {
+                Entry::Vacant(vacant) => {
                     let tls = Arc::new(trust::client(&endpoint.ca_bundle, &endpoint.credentials)?);
-                    free.insert(EndpointPool { tls: tls.clone(), idle: Vec::new(), last_used: Instant::now() });
+                    vacant.insert(EndpointPool { tls: tls.clone(), idle: Vec::new(), last_used: Instant::now() });
                     tls
                 }
             };
@@ -65,7 +65,7 @@ impl ConnectionPool {
             Ok::<_, String>((tls, should_start_sweeper))
         })?;
 
-        if start_sweeper {
+        if should_start_sweeper {
             tokio::spawn(self.clone().sweep());
         }
         Ok(tls)
@@ -97,7 +97,7 @@ impl ConnectionPool {
             tokio::time::sleep(IDLE_MAX / 3).await;
             let is_done = self.with(|state| {
                 state.servers.retain(|_, pooled| {
-                    pooled.idle.retain(|(sender, since)| !sender.is_closed() && since.elapsed() < IDLE_MAX);
+                    pooled.idle.retain(|(sender, idle_since)| !sender.is_closed() && idle_since.elapsed() < IDLE_MAX);
                     pooled.last_used.elapsed() < IDLE_MAX
                 });
                 state.is_sweeping = !state.servers.is_empty();

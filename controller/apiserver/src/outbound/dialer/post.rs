@@ -35,17 +35,24 @@ pub struct WebhookError {
 
 impl Dialer {
     /// Sends the request and returns the response body.
-    pub async fn post(&self, endpoint: &WebhookEndpoint, call: &WebhookRequest) -> Result<Bytes, WebhookError> {
-        let timeout = Duration::from_secs(call.timeout_seconds);
-        let transport_error =
-            |reason: String| WebhookError { code: 503, reason: endpoint.transport_error(call.timeout_seconds, reason) };
+    pub async fn post(
+        &self,
+        endpoint: &WebhookEndpoint,
+        webhook_request: &WebhookRequest,
+    ) -> Result<Bytes, WebhookError> {
+        let timeout = Duration::from_secs(webhook_request.timeout_seconds);
+        let transport_error = |reason: String| WebhookError {
+            code: 503,
+            reason: endpoint.transport_error(webhook_request.timeout_seconds, reason),
+        };
 
         let result = tokio::time::timeout(timeout, async {
-            let (sender, response) = self.send(endpoint, call).await.map_err(transport_error)?;
+            let (sender, response) = self.send(endpoint, webhook_request).await.map_err(transport_error)?;
             let code = response.status().as_u16();
-            let body = Limited::new(response.into_body(), call.response_bytes_max).collect().await;
-            let body =
-                body.map_err(|error| transport_error(read_problem(&*error, call.response_bytes_max)))?.to_bytes();
+            let body = Limited::new(response.into_body(), webhook_request.response_bytes_max).collect().await;
+            let body = body
+                .map_err(|error| transport_error(read_problem(&*error, webhook_request.response_bytes_max)))?
+                .to_bytes();
             self.pool.put(endpoint, sender);
 
             match code {
@@ -63,17 +70,17 @@ impl Dialer {
     async fn send(
         &self,
         endpoint: &WebhookEndpoint,
-        call: &WebhookRequest,
+        webhook_request: &WebhookRequest,
     ) -> Result<(Sender, Response<Incoming>), String> {
         while let Some(mut pooled) = self.pool.take(endpoint) {
             if pooled.ready().await.is_ok()
-                && let Ok(response) = pooled.send_request(request(endpoint, call)?).await
+                && let Ok(response) = pooled.send_request(request(endpoint, webhook_request)?).await
             {
                 return Ok((pooled, response));
             }
         }
         let mut sender = self.connect(endpoint).await?;
-        let response = sender.send_request(request(endpoint, call)?).await.map_err(|error| cause(&error))?;
+        let response = sender.send_request(request(endpoint, webhook_request)?).await.map_err(|error| cause(&error))?;
         Ok((sender, response))
     }
 
@@ -102,10 +109,10 @@ fn read_problem(error: &(dyn Error + Send + Sync + 'static), bytes_max: usize) -
     if error.is::<LengthLimitError>() { format!("the response has more than {bytes_max} bytes") } else { cause(error) }
 }
 
-fn request(endpoint: &WebhookEndpoint, call: &WebhookRequest) -> Result<Request<Full<Bytes>>, String> {
+fn request(endpoint: &WebhookEndpoint, webhook_request: &WebhookRequest) -> Result<Request<Full<Bytes>>, String> {
     let mut request = Request::builder()
         .method(Method::POST)
-        .uri(endpoint.target(call.timeout_seconds))
+        .uri(endpoint.target(webhook_request.timeout_seconds))
         .header(HOST, endpoint.authority())
         .header(USER_AGENT, "kube-apiserver-admission")
         .header(CONTENT_TYPE, "application/json")
@@ -113,7 +120,7 @@ fn request(endpoint: &WebhookEndpoint, call: &WebhookRequest) -> Result<Request<
     if !endpoint.credentials.token.is_empty() {
         request = request.header(AUTHORIZATION, format!("Bearer {}", endpoint.credentials.token));
     }
-    request.body(Full::new(call.body.clone())).map_err(|error| error.to_string())
+    request.body(Full::new(webhook_request.body.clone())).map_err(|error| error.to_string())
 }
 
 fn dial_target(endpoint: &WebhookEndpoint) -> DialTarget {
@@ -137,9 +144,9 @@ fn dial_error(status: &Status) -> String {
 
 /// The root cause of an error.
 pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
-    let mut deepest = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
+    let mut root = error;
+    while let Some(source) = root.source() {
+        root = source;
     }
-    deepest.to_string()
+    root.to_string()
 }

@@ -37,11 +37,12 @@ impl Dialer {
             self.store.read_key(&keys::object_of("", "services", namespace, name), Consistency::Local).await?;
         let service = service.ok_or_else(|| Status::not_found("", "services", name))?.decode();
         let slices = self.slices(namespace, name).await?;
-        let mut found = backends(&service, &slices, port)?;
-        let Some(last) = found.len().checked_sub(1).and_then(|last| u32::try_from(last).ok()) else {
+        let mut candidates = backends(&service, &slices, port)?;
+        let Some(last_index) = candidates.len().checked_sub(1).and_then(|last_index| u32::try_from(last_index).ok())
+        else {
             return Err(Status::service_unavailable(format!("no endpoints available for service {name:?}")));
         };
-        Ok(found.swap_remove(self.environment.between(0, last) as usize))
+        Ok(candidates.swap_remove(self.environment.between(0, last_index) as usize))
     }
 
     /// The Service's EndpointSlices, by the index of labels.
@@ -49,12 +50,12 @@ impl Dialer {
         let label = format!("kubernetes.io/service-name={name}");
         let labels = LabelSelector::parse(&label).map_err(|error| Status::bad_request(error.to_string()))?;
         let scope = format!("{SLICES_GROUP}/{SLICES}/{namespace}/");
-        let wanted = SelectorQuery { scope: &scope, labels: &labels, fields: &FieldSelector::default() };
+        let query = SelectorQuery { scope: &scope, labels: &labels, fields: &FieldSelector::default() };
 
-        if let Some((picked, revision)) =
-            self.selector_cache.pick(&self.store, &self.store.kinds().now(), &wanted, Consistency::Local).await
+        if let Some((indexed_keys, revision)) =
+            self.selector_cache.pick(&self.store, &self.store.kinds().now(), &query, Consistency::Local).await
         {
-            let keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
+            let keys: Vec<String> = indexed_keys.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
             let pairs = self.store.pairs(keys.iter().map(String::as_bytes), revision).map_err(store_status)?;
             return Ok(pairs.iter().map(|pair| Stored::of(pair).decode()).collect());
         }
@@ -92,15 +93,16 @@ fn backends(service: &Value, slices: &[Value], port: &str) -> Result<Vec<Backend
 
 /// The ready backends in the slices for the named port (empty for the unnamed one).
 pub fn ready(slices: &[Value], port_name: &str) -> Vec<Backend> {
-    let mut addresses = Vec::new();
+    let mut backends = Vec::new();
     for slice in slices {
-        let named = meta::list_at(slice, &["ports"]).iter().find(|entry| meta::str_at(entry, &["name"]) == port_name);
-        let Some(port) = named.and_then(|entry| number(&entry["port"])) else { continue };
-        let ready =
+        let slice_port =
+            meta::list_at(slice, &["ports"]).iter().find(|entry| meta::str_at(entry, &["name"]) == port_name);
+        let Some(port) = slice_port.and_then(|entry| number(&entry["port"])) else { continue };
+        let ready_endpoints =
             meta::list_at(slice, &["endpoints"]).iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        addresses.extend(ready.filter_map(|endpoint| backend_of(endpoint, meta::namespace(slice), port)));
+        backends.extend(ready_endpoints.filter_map(|endpoint| backend_of(endpoint, meta::namespace(slice), port)));
     }
-    addresses
+    backends
 }
 
 fn backend_of(endpoint: &Value, namespace: &str, port: u16) -> Option<Backend> {

@@ -17,9 +17,9 @@ use std::sync::{Arc, LazyLock};
 
 /// The system root certificates, loaded once.
 static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
-    let found = rustls_native_certs::load_native_certs();
-    found.errors.iter().for_each(|error| tracing::warn!("failed to load system root certificates: {error}"));
-    found.certs
+    let roots = rustls_native_certs::load_native_certs();
+    roots.errors.iter().for_each(|error| tracing::warn!("failed to load system root certificates: {error}"));
+    roots.certs
 });
 
 /// The client certificate and key, if there are any.
@@ -55,14 +55,14 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
     }
 
     let provider = skiff_identity::provider();
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let chains = chains.map_err(|error| format!("unable to load root certificates: {error}"))?;
+    let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let chain_verifier = chain_verifier.map_err(|error| format!("unable to load root certificates: {error}"))?;
     // System roots are only trusted as CAs, never as leaf certificates.
     let trusted = if pem.is_empty() { Vec::new() } else { certificates };
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
-    let verifier = Arc::new(Verifier { chains, trusted });
+    let verifier = Arc::new(Verifier { chain_verifier, trusted });
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own(credentials)? {
         None => builder.with_no_client_auth(),
@@ -74,7 +74,7 @@ pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, Str
 
 #[derive(Debug)]
 struct Verifier {
-    chains: Arc<WebPkiServerVerifier>,
+    chain_verifier: Arc<WebPkiServerVerifier>,
     /// Certificates that are trusted directly as leaves.
     trusted: Vec<CertificateDer<'static>>,
 }
@@ -88,17 +88,18 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusted.iter().any(|certificate| certificate == leaf)
-            && !openssl_style::is_trusted(leaf, Side::Server, &self.trusted, now)
-        {
-            return self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now);
+        let is_trusted_directly = self.trusted.iter().any(|certificate| certificate == leaf)
+            || openssl_style::is_trusted(leaf, Side::Server, &self.trusted, now);
+        if !is_trusted_directly {
+            return self.chain_verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
 
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
 
         let (_, parsed) = x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let now_seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if (parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp()).contains(&now_seconds) {
+        let validity = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
+        if validity.contains(&now_seconds) {
             Ok(ServerCertVerified::assertion())
         } else {
             Err(CertificateError::Expired.into())
@@ -110,7 +111,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        self.chain_verifier.verify_tls12_signature(message, certificate, signature)
     }
     fn verify_tls13_signature(
         &self,
@@ -118,10 +119,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        self.chain_verifier.verify_tls13_signature(message, certificate, signature)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.chain_verifier.supported_verify_schemes()
     }
 }
 

@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
 /// The connection task, aborted when the response is dropped.
-type Link = AbortOnDropHandle<()>;
+type ConnectionTask = AbortOnDropHandle<()>;
 
 /// Sends the request and returns once the response headers arrive. On a protocol upgrade, the client's connection (from
 /// the request's extensions) is spliced to this one.
@@ -32,9 +32,9 @@ pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Res
 
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEADERS_BYTES_MAX);
-    let (mut sender, link) = builder.handshake(TokioIo::new(connection)).await.map_err(|error| cause(&error))?;
-    let link = Link::new(tokio::spawn(async move {
-        if let Err(error) = link.with_upgrades().await {
+    let (mut sender, driver) = builder.handshake(TokioIo::new(connection)).await.map_err(|error| cause(&error))?;
+    let connection_task = ConnectionTask::new(tokio::spawn(async move {
+        if let Err(error) = driver.with_upgrades().await {
             tracing::debug!("proxy backend connection failed: {}", cause(&error));
         }
     }));
@@ -42,25 +42,25 @@ pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Res
     let response = sender.send_request(request).await.map_err(|error| cause(&error))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = client.ok_or("the client's connection does not support protocol upgrades")?;
-        return Ok(join(client, response, link));
+        return Ok(join(client, response, connection_task));
     }
 
-    Ok(response.map(|body| Body::new(ConnectionBody { body, _link: link })))
+    Ok(response.map(|body| Body::new(ConnectionBody { body, _task: connection_task })))
 }
 
 /// The root cause of an error.
 fn cause(error: &dyn Error) -> String {
-    let mut deepest = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
+    let mut root = error;
+    while let Some(source) = root.source() {
+        root = source;
     }
-    deepest.to_string()
+    root.to_string()
 }
 
 /// A body that keeps its connection alive.
 struct ConnectionBody {
     body: Incoming,
-    _link: Link,
+    _task: ConnectionTask,
 }
 
 impl hyper::body::Body for ConnectionBody {
@@ -80,13 +80,13 @@ impl hyper::body::Body for ConnectionBody {
     }
 }
 
-fn join(client: OnUpgrade, mut response: http::Response<Incoming>, link: Link) -> Response {
+fn join(client: OnUpgrade, mut response: http::Response<Incoming>, connection_task: ConnectionTask) -> Response {
     let server = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
-        let joined = tokio::try_join!(client, server);
+        let upgraded = tokio::try_join!(client, server);
         // The connection task is finished after the upgrade.
-        drop(link);
-        match joined {
+        drop(connection_task);
+        match upgraded {
             Ok((client, server)) => copy(client, server).await,
             Err(error) => tracing::debug!("failed to upgrade the proxied connection: {}", cause(&error)),
         }
@@ -98,12 +98,12 @@ fn join(client: OnUpgrade, mut response: http::Response<Incoming>, link: Link) -
 async fn copy(client: Upgraded, server: Upgraded) {
     let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server));
-    let down = async {
+    let downstream = async {
         let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
     tokio::select! {
-        () = down => {}
+        () = downstream => {}
         _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
     }
 }

@@ -37,9 +37,10 @@ pub fn is_upgrade<B>(request: &Request<B>) -> bool {
     upgrade(request.headers()).is_some()
 }
 
-fn remove_hop(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|token| token.parse().ok()).collect();
-    for name in named {
+fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let listed_in_connection: Vec<HeaderName> =
+        tokens(headers, &CONNECTION).filter_map(|token| token.parse().ok()).collect();
+    for name in listed_in_connection {
         headers.remove(name);
     }
     for name in [CONNECTION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE] {
@@ -50,37 +51,37 @@ fn remove_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// The headers to forward with a request. `from` is the client's address.
-pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap {
+/// The headers to forward with a request. `client_ip` is appended to `X-Forwarded-For`.
+pub fn forwarded_headers(headers: &HeaderMap, client_ip: Option<IpAddr>) -> HeaderMap {
     let mut forwarded_headers = headers.clone();
     let upgrade = upgrade(headers);
-    let trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
+    let accepts_trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
 
-    remove_hop(&mut forwarded_headers);
+    remove_hop_by_hop(&mut forwarded_headers);
     forwarded_headers.remove(AUTHORIZATION);
     // This server has already sent `100 Continue`.
     forwarded_headers.remove(EXPECT);
-    let identity: Vec<HeaderName> = forwarded_headers
+    let identity_headers: Vec<HeaderName> = forwarded_headers
         .keys()
         .filter(|name| IDENTITY.iter().any(|prefix| name.as_str().starts_with(prefix)))
         .cloned()
         .collect();
-    for name in identity {
+    for name in identity_headers {
         forwarded_headers.remove(name);
     }
-    without_token(&mut forwarded_headers);
+    remove_websocket_token(&mut forwarded_headers);
 
     if let Some(protocol) = upgrade {
         forwarded_headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         forwarded_headers.insert(UPGRADE, protocol);
     }
-    if trailers {
+    if accepts_trailers {
         forwarded_headers.insert(TE, HeaderValue::from_static("trailers"));
     }
 
-    if let Some(from) = from {
-        let before = tokens(headers, &FORWARDED_FOR).map(str::to_owned);
-        let chain: Vec<String> = before.chain([from.to_string()]).collect();
+    if let Some(client_ip) = client_ip {
+        let earlier_hops = tokens(headers, &FORWARDED_FOR).map(str::to_owned);
+        let chain: Vec<String> = earlier_hops.chain([client_ip.to_string()]).collect();
         if let Ok(chain) = HeaderValue::from_str(&chain.join(", ")) {
             forwarded_headers.insert(FORWARDED_FOR, chain);
         }
@@ -88,23 +89,23 @@ pub fn forwarded_headers(headers: &HeaderMap, from: Option<IpAddr>) -> HeaderMap
     forwarded_headers
 }
 
-fn without_token(headers: &mut HeaderMap) {
+fn remove_websocket_token(headers: &mut HeaderMap) {
     if !tokens(headers, &SEC_WEBSOCKET_PROTOCOL).any(|token| token.starts_with(WEBSOCKET_TOKEN)) {
         return;
     }
-    let left: Vec<&str> =
+    let protocols: Vec<&str> =
         tokens(headers, &SEC_WEBSOCKET_PROTOCOL).filter(|token| !token.starts_with(WEBSOCKET_TOKEN)).collect();
-    let left = HeaderValue::from_str(&left.join(", ")).ok().filter(|left| !left.is_empty());
+    let value = HeaderValue::from_str(&protocols.join(", ")).ok().filter(|value| !value.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let Some(left) = left {
-        headers.insert(SEC_WEBSOCKET_PROTOCOL, left);
+    if let Some(value) = value {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, value);
     }
 }
 
 /// Filters the headers of a response. `is_upgraded` is true after a protocol switch.
 pub fn filter_response_headers(headers: &mut HeaderMap, is_upgraded: bool) {
     let protocol = headers.get(UPGRADE).filter(|_| is_upgraded).cloned();
-    remove_hop(headers);
+    remove_hop_by_hop(headers);
     for name in CORS_HEADERS {
         headers.remove(name);
     }

@@ -16,9 +16,9 @@ pub struct LinkRewriter {
 
 /// Percent-encodes every character that could end an HTML attribute value.
 fn escape_path(path: &str) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(byte);
+    let is_safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(byte);
     let escape = |byte: u8| {
-        if is_plain(&byte) {
+        if is_safe(&byte) {
             char::from(byte).to_string()
         } else {
             percent_encoding::percent_encode_byte(byte).to_owned()
@@ -28,9 +28,9 @@ fn escape_path(path: &str) -> String {
 }
 
 /// The scheme with its colon, the host, and the rest: each empty where the address has none.
-fn parts(address: &str) -> Option<(&str, &str, &str)> {
+fn split_url(address: &str) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = match address.find([':', '/', '?', '#']) {
-        Some(at) if address.as_bytes()[at] == b':' => address.split_at(at + 1),
+        Some(index) if address.as_bytes()[index] == b':' => address.split_at(index + 1),
         _ => ("", address),
     };
     let Some(rest) = rest.strip_prefix("//") else {
@@ -52,9 +52,9 @@ impl LinkRewriter {
 
     /// Rewrites a URL for the client. Relative URLs and those of other hosts are unchanged.
     pub fn rewrite_url<'a>(&self, address: &'a str) -> Cow<'a, str> {
-        let Some((scheme, host, path)) = parts(address) else { return address.into() };
-        let is_ours = host.is_empty() || host == self.client_host || host == self.backend_host;
-        if !is_ours || !path.starts_with('/') {
+        let Some((scheme, host, path)) = split_url(address) else { return address.into() };
+        let is_same_host = host.is_empty() || host == self.client_host || host == self.backend_host;
+        if !is_same_host || !path.starts_with('/') {
             return address.into();
         }
 

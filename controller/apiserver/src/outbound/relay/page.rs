@@ -37,7 +37,7 @@ const URL_ATTRIBUTES: &[(&str, &[&str])] = &[
     ("usemap", &["img", "input", "object"]),
 ];
 /// Raw text elements and their end tags.
-const RAW: &[(&str, &str)] = &[
+const RAW_TEXT_ELEMENTS: &[(&str, &str)] = &[
     ("iframe", "</iframe"),
     ("noembed", "</noembed"),
     ("noframes", "</noframes"),
@@ -50,32 +50,32 @@ const RAW: &[(&str, &str)] = &[
 
 /// Rewrites a response's `Location` header or its HTML links.
 pub fn rewrite(mut response: Response, links: LinkRewriter) -> Response {
-    if let Some(to) = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()) {
-        if let Ok(to) = HeaderValue::from_str(&links.rewrite_url(to)) {
-            response.headers_mut().insert(LOCATION, to);
+    if let Some(location) = response.headers().get(LOCATION).and_then(|location| location.to_str().ok()) {
+        if let Ok(location) = HeaderValue::from_str(&links.rewrite_url(location)) {
+            response.headers_mut().insert(LOCATION, location);
         }
         return response;
     }
 
-    let text =
+    let header =
         |name| response.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
-    if media::essence(text(CONTENT_TYPE)) != "text/html" {
+    if media::essence(header(CONTENT_TYPE)) != "text/html" {
         return response;
     }
     // There is no body, as in a response to HEAD.
     if response.body().is_end_stream() {
         return response;
     }
-    let Some(page) = EncodedPage::new(text(CONTENT_ENCODING), links) else { return response };
+    let Some(page) = EncodedPage::new(header(CONTENT_ENCODING), links) else { return response };
 
     response.headers_mut().remove(CONTENT_LENGTH);
     response.map(|body| {
-        let pieces = body.into_data_stream().map(|piece| piece.map_err(io::Error::other));
-        Body::from_stream(stream::unfold(Some((pieces, page)), |state| async move {
-            let (mut pieces, mut page) = state?;
-            Some(match pieces.next().await {
-                Some(Ok(piece)) => match page.take(&piece) {
-                    Ok(done) => (Ok(done), Some((pieces, page))),
+        let chunks = body.into_data_stream().map(|chunk| chunk.map_err(io::Error::other));
+        Body::from_stream(stream::unfold(Some((chunks, page)), |state| async move {
+            let (mut chunks, mut page) = state?;
+            Some(match chunks.next().await {
+                Some(Ok(chunk)) => match page.take(&chunk) {
+                    Ok(output) => (Ok(output), Some((chunks, page))),
                     Err(error) => (Err(error), None),
                 },
                 Some(Err(error)) => (Err(error), None),
@@ -110,24 +110,24 @@ impl EncodedPage {
     }
 
     /// Processes a chunk and flushes the output, so that a browser can render progressively.
-    fn take(&mut self, piece: &[u8]) -> io::Result<Bytes> {
-        let done = match self {
+    fn take(&mut self, chunk: &[u8]) -> io::Result<Bytes> {
+        let output = match self {
             EncodedPage::Plain(page) => {
-                page.write_all(piece)?;
+                page.write_all(chunk)?;
                 &mut page.out
             }
             EncodedPage::Gzip(page) => {
-                page.write_all(piece)?;
+                page.write_all(chunk)?;
                 page.flush()?;
                 page.get_mut().out.get_mut()
             }
             EncodedPage::Deflate(page) => {
-                page.write_all(piece)?;
+                page.write_all(chunk)?;
                 page.flush()?;
                 page.get_mut().out.get_mut()
             }
         };
-        Ok(std::mem::take(done).into())
+        Ok(std::mem::take(output).into())
     }
 
     fn end(self) -> io::Result<Bytes> {
@@ -147,12 +147,12 @@ struct Page<W> {
     /// Buffered input that is incomplete.
     pending: Vec<u8>,
     /// The terminator of the current comment or raw text element.
-    until: Option<&'static str>,
+    terminator: Option<&'static str>,
 }
 
 impl<W: Write> Page<W> {
     fn new(links: LinkRewriter, out: W) -> Page<W> {
-        Page { links, out, pending: Vec::new(), until: None }
+        Page { links, out, pending: Vec::new(), terminator: None }
     }
 
     fn end(mut self) -> io::Result<W> {
@@ -162,58 +162,63 @@ impl<W: Write> Page<W> {
 
     /// Writes the complete part of `text` and returns its length.
     fn process(&mut self, text: &[u8]) -> io::Result<usize> {
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            if let Some(until) = self.until {
-                let found = find(&text[at..], until);
+            if let Some(terminator) = self.terminator {
+                let terminator_offset = find(&text[offset..], terminator);
                 // The chunk may end in the middle of the terminator.
-                let end = at + found.unwrap_or((text.len() - at).saturating_sub(until.len() - 1));
-                self.out.write_all(&text[at..end])?;
-                if found.is_none() {
+                let end =
+                    offset + terminator_offset.unwrap_or((text.len() - offset).saturating_sub(terminator.len() - 1));
+                self.out.write_all(&text[offset..end])?;
+                if terminator_offset.is_none() {
                     return Ok(end);
                 }
-                at = end;
-                self.until = None;
+                offset = end;
+                self.terminator = None;
             }
 
-            let open = text[at..].iter().position(|byte| *byte == b'<').map_or(text.len(), |open| at + open);
-            self.out.write_all(&text[at..open])?;
-            at = open;
+            let tag_start =
+                text[offset..].iter().position(|byte| *byte == b'<').map_or(text.len(), |tag_start| offset + tag_start);
+            self.out.write_all(&text[offset..tag_start])?;
+            offset = tag_start;
 
-            let length = match length(&text[at..]) {
+            let length = match tag_length(&text[offset..]) {
                 Some(length) => length,
-                None if text.len() - at > TAG_BYTES_MAX => 1,
-                None => return Ok(at),
+                None if text.len() - offset > TAG_BYTES_MAX => 1,
+                None => return Ok(offset),
             };
-            self.tag(&text[at..at + length])?;
-            at += length;
+            self.tag(&text[offset..offset + length])?;
+            offset += length;
         }
     }
 
     fn tag(&mut self, tag: &[u8]) -> io::Result<()> {
         let name = tag[1..].split(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
-        let raw = RAW.iter().find(|(raw, _)| name.eq_ignore_ascii_case(raw.as_bytes())).map(|(_, end)| *end);
-        self.until = if tag == COMMENT { Some("-->") } else { raw };
+        let end_tag = RAW_TEXT_ELEMENTS
+            .iter()
+            .find(|(element, _)| name.eq_ignore_ascii_case(element.as_bytes()))
+            .map(|(_, end)| *end);
+        self.terminator = if tag == COMMENT { Some("-->") } else { end_tag };
 
         let mut written = 0;
-        for (from, to) in addresses(tag, name) {
-            let Ok(address) = std::str::from_utf8(&tag[from..to]) else { continue };
-            self.out.write_all(&tag[written..from])?;
+        for (start, end) in url_ranges(tag, name) {
+            let Ok(address) = std::str::from_utf8(&tag[start..end]) else { continue };
+            self.out.write_all(&tag[written..start])?;
             self.out.write_all(self.links.rewrite_url(address).as_bytes())?;
-            written = to;
+            written = end;
         }
         self.out.write_all(&tag[written..])
     }
 }
 
 impl<W: Write> Write for Page<W> {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
         let mut text = std::mem::take(&mut self.pending);
-        text.extend_from_slice(piece);
+        text.extend_from_slice(chunk);
         let consumed = self.process(&text)?;
         text.drain(..consumed);
         self.pending = text;
-        Ok(piece.len())
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -223,12 +228,12 @@ impl<W: Write> Write for Page<W> {
 
 const COMMENT: &[u8] = b"<!--";
 
-fn find(text: &[u8], wanted: &str) -> Option<usize> {
-    text.windows(wanted.len()).position(|part| part.eq_ignore_ascii_case(wanted.as_bytes()))
+fn find(text: &[u8], needle: &str) -> Option<usize> {
+    text.windows(needle.len()).position(|part| part.eq_ignore_ascii_case(needle.as_bytes()))
 }
 
 /// The length of the tag at the start of `text`, or `None` if it is incomplete. A `<` that starts no tag has length 1.
-fn length(text: &[u8]) -> Option<usize> {
+fn tag_length(text: &[u8]) -> Option<usize> {
     if text.starts_with(COMMENT) {
         return Some(COMMENT.len());
     }
@@ -240,48 +245,49 @@ fn length(text: &[u8]) -> Option<usize> {
     }
 
     let mut quote = None;
-    let mut before = b'<';
-    for (at, byte) in text.iter().enumerate().skip(1) {
+    let mut previous = b'<';
+    for (offset, byte) in text.iter().enumerate().skip(1) {
         match (quote, byte) {
-            (None, b'>') => return Some(at + 1),
+            (None, b'>') => return Some(offset + 1),
             // A quote only starts a value after `=`.
-            (None, b'"' | b'\'') if before == b'=' => quote = Some(byte),
-            (Some(open), byte) if open == byte => quote = None,
+            (None, b'"' | b'\'') if previous == b'=' => quote = Some(byte),
+            (Some(opening_quote), byte) if opening_quote == byte => quote = None,
             _ => {}
         }
         if !byte.is_ascii_whitespace() {
-            before = *byte;
+            previous = *byte;
         }
     }
     None
 }
 
 /// The byte ranges of a tag's URL attribute values.
-fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
-    let mut at = 1 + name.len();
-    let skip =
-        |at: usize, is_skipped: fn(&u8) -> bool| at + tag[at..].iter().take_while(|byte| is_skipped(byte)).count();
-    while !name.is_empty() && at < tag.len() {
-        let from = skip(at, |byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
-        let to = skip(from, |byte| !byte.is_ascii_whitespace() && !matches!(byte, b'/' | b'>' | b'='));
-        let attribute = &tag[from..to];
-        at = skip(to, u8::is_ascii_whitespace);
-        if tag.get(at) != Some(&b'=') {
+fn url_ranges(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
+    let mut ranges = Vec::new();
+    let mut offset = 1 + name.len();
+    let skip = |offset: usize, is_skipped: fn(&u8) -> bool| {
+        offset + tag[offset..].iter().take_while(|byte| is_skipped(byte)).count()
+    };
+    while !name.is_empty() && offset < tag.len() {
+        let start = skip(offset, |byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
+        let end = skip(start, |byte| !byte.is_ascii_whitespace() && !matches!(byte, b'/' | b'>' | b'='));
+        let attribute = &tag[start..end];
+        offset = skip(end, u8::is_ascii_whitespace);
+        if tag.get(offset) != Some(&b'=') {
             continue;
         }
 
-        at = skip(at + 1, u8::is_ascii_whitespace);
+        offset = skip(offset + 1, u8::is_ascii_whitespace);
         let value;
-        (value, at) = match tag.get(at) {
+        (value, offset) = match tag.get(offset) {
             Some(quote @ (b'"' | b'\'')) => {
-                let from = at + 1;
-                let to = from + tag[from..].iter().take_while(|byte| *byte != quote).count();
-                ((from, to), to + 1)
+                let start = offset + 1;
+                let end = start + tag[start..].iter().take_while(|byte| *byte != quote).count();
+                ((start, end), end + 1)
             }
             _ => {
-                let to = skip(at, |byte| !byte.is_ascii_whitespace() && *byte != b'>');
-                ((at, to), to)
+                let end = skip(offset, |byte| !byte.is_ascii_whitespace() && *byte != b'>');
+                ((offset, end), end)
             }
         };
 
@@ -290,10 +296,10 @@ fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
                 && tags.iter().any(|tag| name.eq_ignore_ascii_case(tag.as_bytes()))
         };
         if URL_ATTRIBUTES.iter().any(holds_url) {
-            found.push(value);
+            ranges.push(value);
         }
     }
-    found
+    ranges
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ pub async fn secure(
     config: ClientConfig,
     name: ServerName<'static>,
 ) -> Result<Connection, String> {
-    let secured = TlsConnector::from(Arc::new(config)).connect(name, connection);
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await {
-        Ok(Ok(secured)) => Ok(Box::new(secured)),
+    let handshake = TlsConnector::from(Arc::new(config)).connect(name, connection);
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(stream)) => Ok(Box::new(stream)),
         Ok(Err(error)) => Err(format!("tls: {error}")),
         Err(_) => Err(format!("tls: handshake timed out after {} s", HANDSHAKE_TIMEOUT.as_secs())),
     }

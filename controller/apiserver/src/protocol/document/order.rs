@@ -20,15 +20,16 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
     }
     let unknown: HashSet<String> =
         problems.iter().filter_map(|problem| problem.strip_prefix(UNKNOWN)).map(String::from).collect();
-    let inside = |path: &str| {
-        let ends = path.char_indices().filter(|(_, character)| matches!(character, '.' | '[' | '"')).map(|(at, _)| at);
-        ends.skip(1).any(|at| unknown.contains(&format!("{}\"", &path[..at])))
+    let is_inside_unknown = |path: &str| {
+        let ends =
+            path.char_indices().filter(|(_, character)| matches!(character, '.' | '[' | '"')).map(|(index, _)| index);
+        ends.skip(1).any(|index| unknown.contains(&format!("{}\"", &path[..index])))
     };
 
     let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
     let mut decoder = skiff_json::Deserializer::from_slice(bytes);
     let mut count = 0;
-    let walk = Walk { at: None, positions: &mut positions, count: &mut count };
+    let walk = Walk { parent_trail: None, positions: &mut positions, count: &mut count };
     if walk.deserialize(&mut decoder).is_err() {
         return problems;
     }
@@ -42,7 +43,7 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
         positions.get(path).and_then(|positions| positions.get(nth)).copied().unwrap_or(usize::MAX)
     };
 
-    let is_reported = |problem: &String| !problem.strip_prefix(DUPLICATE).is_some_and(&inside);
+    let is_reported = |problem: &String| !problem.strip_prefix(DUPLICATE).is_some_and(&is_inside_unknown);
     let mut sorted: Vec<String> = problems.into_iter().filter(is_reported).collect();
     sorted.sort_by_key(|problem| position(problem));
     sorted.dedup();
@@ -51,7 +52,7 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
 
 /// Records the positions of each path, counted in keys.
 struct Walk<'d> {
-    at: Option<&'d Trail<'d>>,
+    parent_trail: Option<&'d Trail<'d>>,
     positions: &'d mut HashMap<String, Vec<usize>>,
     count: &'d mut usize,
 }
@@ -72,18 +73,20 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(key) = map.next_key::<String>()? {
-            let here = Trail { parent: self.at, step: Step::Key(&key) };
-            self.positions.entry(format!("{:?}", here.to_string())).or_default().push(*self.count);
+            let trail = Trail { parent: self.parent_trail, step: Step::Key(&key) };
+            self.positions.entry(format!("{:?}", trail.to_string())).or_default().push(*self.count);
             *self.count += 1;
-            map.next_value_seed(Walk { at: Some(&here), positions: self.positions, count: self.count })?;
+            map.next_value_seed(Walk { parent_trail: Some(&trail), positions: self.positions, count: self.count })?;
         }
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
         for index in 0.. {
-            let here = Trail { parent: self.at, step: Step::Index(index) };
-            if seq.next_element_seed(Walk { at: Some(&here), positions: self.positions, count: self.count })?.is_none()
+            let trail = Trail { parent: self.parent_trail, step: Step::Index(index) };
+            if seq
+                .next_element_seed(Walk { parent_trail: Some(&trail), positions: self.positions, count: self.count })?
+                .is_none()
             {
                 break;
             }

@@ -19,7 +19,7 @@ pub struct Document {
 pub fn json(bytes: &[u8]) -> Result<Document, String> {
     let mut duplicates = Vec::new();
     let mut decoder = skiff_json::Deserializer::from_slice(bytes);
-    let seed = Node { at: None, duplicates: &mut duplicates };
+    let seed = Node { parent_trail: None, duplicates: &mut duplicates };
     let value = seed.deserialize(&mut decoder).map_err(|error| json_problem(&error, bytes))?;
     decoder.end().map_err(|error| json_problem(&error, bytes))?;
     Ok(Document { value, duplicates })
@@ -60,7 +60,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     let read = |policy| {
         let options = skiff_objects::yaml::options(policy);
         serde_yaml::with_deserializer_from_str_with_options(text, options, |decoder| {
-            Node { at: None, duplicates: &mut Vec::new() }.deserialize(decoder)
+            Node { parent_trail: None, duplicates: &mut Vec::new() }.deserialize(decoder)
         })
     };
 
@@ -68,7 +68,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
         Ok(value) => Ok(Document { value, duplicates: Vec::new() }),
         Err(serde_yaml::Error::DuplicateMappingKey { key, location }) => {
             let value = read(DuplicateKeyPolicy::LastWins).map_err(|error| format!("yaml: {error}"))?;
-            let first = set_already(&key.unwrap_or_default(), location.line());
+            let first = duplicate_key_message(&key.unwrap_or_default(), location.line());
             let options = skiff_objects::yaml::options(DuplicateKeyPolicy::PassThrough);
             let mut duplicates = Vec::new();
             // If the full scan fails, report only the first duplicate.
@@ -84,7 +84,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     }
 }
 
-fn set_already(key: &str, line: u64) -> String {
+fn duplicate_key_message(key: &str, line: u64) -> String {
     format!("line {line}: key {key:?} already set in map")
 }
 
@@ -112,10 +112,11 @@ impl<'de> Visitor<'de> for Walk<'_> {
         while let Some(key) = map.next_key::<serde_yaml::Spanned<String>>()? {
             map.next_value_seed(Walk { duplicates: self.duplicates })?;
             let line = key.referenced.line();
-            if let Some(key) = seen.replace(key.value)
+            let duplicate = seen.replace(key.value);
+            if let Some(key) = duplicate
                 && self.duplicates.len() < PROBLEMS_MAX
             {
-                self.duplicates.push(set_already(&key, line));
+                self.duplicates.push(duplicate_key_message(&key, line));
             }
         }
         Ok(())
@@ -136,7 +137,7 @@ pub fn yaml_problem(duplicates: &[String]) -> String {
 
 /// Builds a value and records duplicate keys.
 struct Node<'d> {
-    at: Option<&'d Trail<'d>>,
+    parent_trail: Option<&'d Trail<'d>>,
     duplicates: &'d mut Vec<String>,
 }
 
@@ -155,24 +156,25 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut out = Map::new();
+        let mut fields = Map::new();
         while let Some(Key(key)) = map.next_key()? {
-            let here = Trail { parent: self.at, step: Step::Key(&key) };
-            let value = map.next_value_seed(Node { at: Some(&here), duplicates: self.duplicates })?;
-            if out.set(&*key, value).is_some() && self.duplicates.len() < PROBLEMS_MAX {
-                self.duplicates.push(format!("duplicate field {:?}", here.to_string()));
+            let trail = Trail { parent: self.parent_trail, step: Step::Key(&key) };
+            let value = map.next_value_seed(Node { parent_trail: Some(&trail), duplicates: self.duplicates })?;
+            let is_duplicate = fields.set(&*key, value).is_some();
+            if is_duplicate && self.duplicates.len() < PROBLEMS_MAX {
+                self.duplicates.push(format!("duplicate field {:?}", trail.to_string()));
             }
         }
-        Ok(Value::Object(out))
+        Ok(Value::Object(fields))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let mut out = Vec::new();
+        let mut items = Vec::new();
         loop {
-            let here = Trail { parent: self.at, step: Step::Index(out.len()) };
-            match seq.next_element_seed(Node { at: Some(&here), duplicates: self.duplicates })? {
-                Some(value) => out.push(value),
-                None => return Ok(Value::Array(out)),
+            let trail = Trail { parent: self.parent_trail, step: Step::Index(items.len()) };
+            match seq.next_element_seed(Node { parent_trail: Some(&trail), duplicates: self.duplicates })? {
+                Some(value) => items.push(value),
+                None => return Ok(Value::Array(items)),
             }
         }
     }

@@ -9,7 +9,7 @@ use skiff_api::status::Status;
 use skiff_store::Revision;
 use std::sync::Arc;
 
-/// A full or paginated list of objects in their stored form. `List<Raw>` may still hold encrypted objects.
+/// A full or paginated list of objects in their stored form. `List<RawItems>` may still hold encrypted objects.
 pub struct List<Items = Vec<Stored>> {
     pub kind: Arc<Kind>,
     pub items: Items,

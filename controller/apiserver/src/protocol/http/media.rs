@@ -107,7 +107,7 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
     };
 
     let parameter = |name: &str| range.parameters.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
-    if parameter("stream").is_some_and(|schema| schema != "watch") {
+    if parameter("stream").is_some_and(|stream| stream != "watch") {
         return None;
     }
     let is_pretty = parameter("pretty").is_some_and(|value| value == "1" || value == "true");

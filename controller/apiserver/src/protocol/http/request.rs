@@ -123,7 +123,7 @@ fn is_segment(part: &str) -> bool {
 }
 
 /// Splits a resource path into group, version and remainder. Returns `None` for other paths.
-fn api<'p>(parts: &'p [&'p str]) -> Option<(&'p str, &'p str, &'p [&'p str])> {
+fn split_api_path<'p>(parts: &'p [&'p str]) -> Option<(&'p str, &'p str, &'p [&'p str])> {
     match parts {
         ["api", version, rest @ ..] if !rest.is_empty() => Some(("", version, rest)),
         ["apis", group, version, rest @ ..] if !rest.is_empty() => Some((group, version, rest)),
@@ -132,8 +132,8 @@ fn api<'p>(parts: &'p [&'p str]) -> Option<(&'p str, &'p str, &'p [&'p str])> {
 }
 
 /// Maps an HTTP method to a verb. This is the only source of verbs, so a method named LIST is not a list.
-fn verb(method: &str, below_watch: bool, is_named: bool, wants_watch: bool) -> Option<&'static str> {
-    Some(match (method, below_watch) {
+fn verb(method: &str, is_legacy_watch: bool, is_named: bool, wants_watch: bool) -> Option<&'static str> {
+    Some(match (method, is_legacy_watch) {
         ("GET" | "HEAD", true) => "watch",
         ("GET" | "HEAD", false) if is_named => "get",
         ("GET" | "HEAD", false) if wants_watch => "watch",
@@ -159,30 +159,31 @@ impl RequestInfo {
         let canonical = if parts.is_empty() { "/".into() } else { format!("/{}{slash}", parts.join("/")) };
         let mut info = RequestInfo { verb: method.to_ascii_lowercase(), path: canonical, ..Default::default() };
 
-        let Some((group, version, rest)) = api(&parts) else { return Ok(info) };
+        let Some((group, version, rest)) = split_api_path(&parts) else { return Ok(info) };
         info.is_resource = true;
         info.group = group.into();
         info.version = version.into();
         // The old form /api/v1/watch/...
-        let (below_watch, rest) = match rest {
+        let (is_legacy_watch, rest) = match rest {
             ["watch", rest @ ..] if !rest.is_empty() => (true, rest),
             rest => (false, rest),
         };
-        info.locate(rest, slash);
+        info.parse_segments(rest, slash);
 
-        if [&info.namespace, &info.resource, &info.name, &info.subresource].into_iter().any(|part| !is_segment(part)) {
+        let segments = [&info.namespace, &info.resource, &info.name, &info.subresource];
+        if segments.into_iter().any(|part| !is_segment(part)) {
             return Err(Status::bad_request(format!("the path {path:?} has a part that cannot be a name")));
         }
         // An aggregated API server defines its own paths below an object.
-        let takes_rest = info.subresource == "proxy" || !info.group.is_empty();
-        if below_watch && !info.subresource.is_empty() || !info.rest.is_empty() && !takes_rest {
+        let allows_remainder = info.subresource == "proxy" || !info.group.is_empty();
+        if is_legacy_watch && !info.subresource.is_empty() || !info.rest.is_empty() && !allows_remainder {
             return Err(Status::no_such_resource());
         }
 
         let verb = match (method, info.subresource.as_str()) {
             // Upstream has no verb for OPTIONS, so it requires the `*` verb.
             ("OPTIONS", "proxy") => Some(""),
-            _ => verb(method, below_watch, !info.name.is_empty(), query.flag("watch")),
+            _ => verb(method, is_legacy_watch, !info.name.is_empty(), query.flag("watch")),
         };
         let unsupported = || Status::method_not_supported(&info.group, &info.resource, &method.to_ascii_lowercase());
         info.verb = verb.ok_or_else(unsupported)?.into();
@@ -192,8 +193,7 @@ impl RequestInfo {
 
     /// Parses the segments after the API version: namespace, resource, name, subresource and proxy path, including
     /// `slash`.
-    fn locate(&mut self, parts: &[&str], slash: &str) {
-        let mut parts = parts;
+    fn parse_segments(&mut self, mut parts: &[&str], slash: &str) {
         if let ["namespaces", namespace, rest @ ..] = parts {
             self.namespace = namespace.to_string();
             // `status` and `finalize` are parts of the namespace itself, not resources in it.

@@ -72,7 +72,7 @@ pub fn is_spliced(output: ResponseFormat) -> bool {
 }
 
 fn not_a_list(kind: &Kind, is_list: bool) -> Status {
-    let (output, found, name) = if is_list {
+    let (requested, actual, name) = if is_list {
         ("PartialObjectMetadata", "a list", format!("{}List", kind.kind))
     } else {
         ("PartialObjectMetadataList", "not a list", kind.kind.clone())
@@ -81,7 +81,7 @@ fn not_a_list(kind: &Kind, is_list: bool) -> Status {
     Status::failure(
         406,
         "NotAcceptable",
-        format!("you requested {output}, but the requested object is {found} (*{package}.{name})"),
+        format!("you requested {requested}, but the requested object is {actual} (*{package}.{name})"),
     )
 }
 
@@ -144,30 +144,30 @@ pub fn add_warnings(response: &mut Response, warnings: &[String]) {
     // As upstream: beyond 4 KiB in all, each is cut to 256 characters; beyond that, the rest is left out.
     let is_too_long = warnings.iter().map(String::len).sum::<usize>() > WARNINGS_BYTES_MAX;
 
-    let mut left = WARNINGS_BYTES_MAX;
+    let mut remaining_bytes = WARNINGS_BYTES_MAX;
     for text in warnings {
         let text: String = if is_too_long { text.chars().take(256).collect() } else { text.clone() };
-        let Some(after) = left.checked_sub(text.len()) else { break };
-        left = after;
+        let Some(rest) = remaining_bytes.checked_sub(text.len()) else { break };
+        remaining_bytes = rest;
         let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
-        let clean: String = escaped.chars().filter(|character| !character.is_control()).collect();
-        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{clean}\"").as_bytes()) {
+        let printable: String = escaped.chars().filter(|character| !character.is_control()).collect();
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{printable}\"").as_bytes()) {
             response.headers_mut().append(name.clone(), value);
         }
     }
 }
 
 fn plain_list(list: &List) -> Vec<u8> {
-    let size: usize = list.items.iter().map(|i| i.bytes.len() + 48).sum();
+    let size: usize = list.items.iter().map(|item| item.bytes.len() + 48).sum();
     let mut out = Vec::with_capacity(size + 256);
-    for part in 0..parts_of(list) {
+    for part in 0..part_count(list) {
         write_part(list, part, &mut out);
     }
     out
 }
 
 /// A list's parts are its header, its items and its closing brackets.
-fn parts_of(list: &List) -> usize {
+fn part_count(list: &List) -> usize {
     list.items.len() + 2
 }
 
@@ -197,7 +197,7 @@ fn write_part(list: &List, part: usize, out: &mut Vec<u8>) {
 /// Encodes a plain list lazily in chunks, so that it needs no memory beyond the objects, which are shared with the
 /// store.
 pub fn chunks(list: List) -> impl Iterator<Item = Bytes> {
-    let mut parts = 0..parts_of(&list);
+    let mut parts = 0..part_count(&list);
     std::iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(memory_budget::SMALL_BYTES + 4096);
         while chunk.len() < memory_budget::SMALL_BYTES
@@ -223,7 +223,8 @@ fn to_bytes(value: &Value) -> Vec<u8> {
 
 fn partial_list(list: &List, beta: bool) -> Vec<u8> {
     // An empty list is null here rather than [], as upstream.
-    let items = if list.items.is_empty() { Value::Null } else { list.converted().map(|i| partial(&i, beta)).collect() };
+    let items =
+        if list.items.is_empty() { Value::Null } else { list.converted().map(|item| partial(&item, beta)).collect() };
     to_bytes(&json!({
         "kind": "PartialObjectMetadataList",
         "apiVersion": meta_version(beta),
@@ -235,8 +236,8 @@ fn partial_list(list: &List, beta: bool) -> Vec<u8> {
 /// Estimates the memory needed to encode a list from its stored size. Protobuf encodes one object at a time; most other
 /// formats parse all of them.
 pub fn encoding_cost(list: &List<RawItems>, output: ResponseFormat) -> usize {
-    let times =
+    let size_factor =
         if output.format == Format::Protobuf || is_spliced(output) { 1 } else { memory_budget::PARSED_SIZE_FACTOR };
-    let open = usize::from(list.items.is_sealed());
-    list.items.bytes().saturating_mul(times + open)
+    let decrypted_copies = usize::from(list.items.is_sealed());
+    list.items.bytes().saturating_mul(size_factor + decrypted_copies)
 }

@@ -65,8 +65,9 @@ pub fn row(kind: &Kind, object: &Stored, include: Include, beta: bool) -> Value 
     row
 }
 
-pub fn table_of(kind: &Kind, rows: Vec<Value>, metadata: Value, beta: bool, columns: bool) -> Value {
-    let columns = if columns { skiff_json::to_value(table::columns(kind)).unwrap_or_default() } else { Value::Null };
+pub fn table_of(kind: &Kind, rows: Vec<Value>, metadata: Value, beta: bool, has_columns: bool) -> Value {
+    let columns =
+        if has_columns { skiff_json::to_value(table::columns(kind)).unwrap_or_default() } else { Value::Null };
     json!({
         "kind": "Table",
         "apiVersion": meta_version(beta),
@@ -79,10 +80,11 @@ pub fn table_of(kind: &Kind, rows: Vec<Value>, metadata: Value, beta: bool, colu
 pub fn scale_table(scale: &Value, beta: bool, include: Include) -> Value {
     let column = |name: &str, kind: &str, description: &str| json!({"name": name, "type": kind, "format": "", "description": description, "priority": 0});
     let metadata = scale.get("metadata").cloned().unwrap_or_default();
-    let created = meta::creation_timestamp(scale);
-    let age =
-        created.map_or("<unknown>".into(), |at| table::human_duration(Timestamp::now().as_second() - at.as_second()));
-    let part = match include {
+    let created_at = meta::creation_timestamp(scale);
+    let age = created_at.map_or("<unknown>".into(), |created_at| {
+        table::human_duration(Timestamp::now().as_second() - created_at.as_second())
+    });
+    let object = match include {
         Include::Metadata => {
             json!({"kind": "PartialObjectMetadata", "apiVersion": meta_version(beta), "metadata": metadata})
         }
@@ -107,7 +109,7 @@ pub fn scale_table(scale: &Value, beta: bool, include: Include) -> Value {
                 meta::i64_at(scale, &["status", "replicas"]).unwrap_or(0),
                 age,
             ],
-            "object": part,
+            "object": object,
         }],
     })
 }

@@ -88,16 +88,16 @@ pub async fn send_as_messages(parts: &mut Parts, response: Response, is_watch: b
         true => Framing::Line,
         false => Framing::Anywhere,
     };
-    let form = match protocol {
+    let encoding = match protocol {
         "base64.binary.k8s.io" => Encoding::Base64,
         _ if framing == Framing::Line => Encoding::Text,
         _ => Encoding::Bytes,
     };
 
-    Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), form, framing)))
+    Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), encoding, framing)))
 }
 
-async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
+async fn send(socket: WebSocket, body: Body, encoding: Encoding, framing: Framing) {
     let (mut sink, mut source) = socket.split();
     let listening = async {
         // Client messages are ignored; reading only detects a disconnect.
@@ -109,12 +109,12 @@ async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
     };
 
     let sending = async {
-        let mut pieces = body.into_data_stream();
+        let mut chunks = body.into_data_stream();
         let mut pending = BytesMut::new();
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
-            let piece = tokio::select! {
-                piece = pieces.next() => piece,
+            let chunk = tokio::select! {
+                chunk = chunks.next() => chunk,
                 _ = pings.tick() => {
                     if sink.send(Message::Ping(Bytes::new())).await.is_err() {
                         return;
@@ -122,9 +122,9 @@ async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
                     continue;
                 }
             };
-            let Some(Ok(piece)) = piece else { break };
-            for message in messages(&mut pending, piece, framing) {
-                if sink.send(form.message(message)).await.is_err() {
+            let Some(Ok(chunk)) = chunk else { break };
+            for message in messages(&mut pending, chunk, framing) {
+                if sink.send(encoding.message(message)).await.is_err() {
                     return;
                 }
             }
@@ -137,11 +137,11 @@ async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
 }
 
 /// The messages that a chunk completes. A watch's chunks end on event boundaries, so at most one is buffered.
-fn messages(pending: &mut BytesMut, piece: Bytes, framing: Framing) -> Vec<Bytes> {
+fn messages(pending: &mut BytesMut, chunk: Bytes, framing: Framing) -> Vec<Bytes> {
     if framing == Framing::Anywhere {
-        return vec![piece];
+        return vec![chunk];
     }
-    pending.extend_from_slice(&piece);
+    pending.extend_from_slice(&chunk);
     std::iter::from_fn(|| framing.take(pending)).collect()
 }
 

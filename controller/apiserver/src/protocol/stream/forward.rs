@@ -28,8 +28,8 @@ const UNPAIRED_MAX: usize = 256;
 
 /// The ports of the query: `ports=80&ports=81` or `ports=80,81`. Only clients that use channels name them here.
 pub fn ports(query: &Query) -> Result<Vec<u16>, Status> {
-    let words = query.all("ports").flat_map(|list| list.split(',')).filter(|word| !word.is_empty());
-    let ports: Vec<u16> = words.map(port).collect::<Result<_, _>>()?;
+    let values = query.all("ports").flat_map(|list| list.split(',')).filter(|text| !text.is_empty());
+    let ports: Vec<u16> = values.map(port).collect::<Result<_, _>>()?;
     if ports.len() > ports::PORTS_MAX {
         let message =
             format!("cannot forward {} ports in one request; the maximum is {}", ports.len(), ports::PORTS_MAX);
@@ -38,11 +38,11 @@ pub fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     Ok(ports)
 }
 
-fn port(word: &str) -> Result<u16, Status> {
-    match word.parse::<u16>() {
-        Ok(0) => Err(Status::bad_request(format!("port {word:?} must be > 0"))),
+fn port(text: &str) -> Result<u16, Status> {
+    match text.parse::<u16>() {
+        Ok(0) => Err(Status::bad_request(format!("port {text:?} must be > 0"))),
         Ok(port) => Ok(port),
-        Err(_) => Err(Status::bad_request(format!("unable to parse {word:?} as a port"))),
+        Err(_) => Err(Status::bad_request(format!("unable to parse {text:?} as a port"))),
     }
 }
 
@@ -65,13 +65,13 @@ pub fn start(upgrade: Upgrade, route: PodRoute, ports: Vec<u16>) -> Result<Respo
 /// Pairs streams until the client disconnects, which closes all its connections.
 async fn serve(mut session: Session, route: Arc<PodRoute>) {
     let mut unpaired: HashMap<String, Stream> = HashMap::new();
-    let mut running = JoinSet::new();
+    let mut connections = JoinSet::new();
     let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
 
     loop {
         let stream = tokio::select! {
             stream = session.accept() => stream,
-            Some(_) = running.join_next() => continue,
+            Some(_) = connections.join_next() => continue,
             _ = pings.tick() => {
                 if session.is_broken() {
                     return;
@@ -85,9 +85,9 @@ async fn serve(mut session: Session, route: Arc<PodRoute>) {
         let id = stream.header("requestid").to_string();
         let is_data = stream.header("streamtype") == "data";
         match unpaired.remove(&id) {
-            Some(other) if (other.header("streamtype") == "data") != is_data => {
-                let (data, error) = if is_data { (stream, other) } else { (other, stream) };
-                running.spawn(forward(route.clone(), data, error));
+            Some(counterpart) if (counterpart.header("streamtype") == "data") != is_data => {
+                let (data, error) = if is_data { (stream, counterpart) } else { (counterpart, stream) };
+                connections.spawn(forward(route.clone(), data, error));
             }
             // An unpaired or surplus stream is reset by being dropped.
             _ if unpaired.len() >= UNPAIRED_MAX => {}
@@ -116,7 +116,7 @@ async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status
     let Stream { mut receive, send, .. } = data;
 
     // The directions run independently, so that a pod that is blocked on writing cannot cause a deadlock.
-    let up = async {
+    let upstream = async {
         loop {
             let (frame, is_last) = match receive.recv().await {
                 Some(Incoming::Data(data)) => (Frame { channel: channel::DATA, data }, false),
@@ -130,7 +130,7 @@ async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status
         }
     };
 
-    let down = async {
+    let downstream = async {
         while let Some(frame) = from_node.recv().await {
             match frame.channel {
                 channel::DATA if send.data(frame.data.clone()).await.is_err() => return Ok(()),
@@ -142,8 +142,8 @@ async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status
     };
 
     let outcome = tokio::select! {
-        () = up => return Ok(()),
-        outcome = down => outcome,
+        () = upstream => return Ok(()),
+        outcome = downstream => outcome,
     };
     send.finish().await;
     outcome

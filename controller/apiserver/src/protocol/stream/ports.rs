@@ -25,7 +25,7 @@ const CLOSE: u8 = 255;
 pub const PORTS_MAX: usize = 16;
 
 /// Forwards all ports until the client disconnects or all connections close.
-pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRoute>, ports: Vec<u16>) {
+pub async fn serve(socket: WebSocket, protocol: ChannelProtocol, route: Arc<PodRoute>, ports: Vec<u16>) {
     let (mut sink, mut source) = socket.split();
     let (out, mut messages) = mpsc::channel(QUEUE);
     let mut inputs = Vec::new();
@@ -33,8 +33,8 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
     for (index, port) in (0u8..).zip(ports) {
         let (input, received) = mpsc::channel(QUEUE);
         inputs.push(Some(input));
-        let side = PortChannels { dialect, data: index * 2, out: out.clone() };
-        connections.spawn(connection(route.clone(), port, side, received));
+        let channels = PortChannels { protocol, data: index * 2, out: out.clone() };
+        connections.spawn(connection(route.clone(), port, channels, received));
     }
     drop(out);
 
@@ -43,7 +43,7 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
             if matches!(message, Message::Close(_)) {
                 return;
             }
-            let Some((number, mut data)) = dialect.decode(message) else { continue };
+            let Some((number, mut data)) = protocol.decode(message) else { continue };
             if let (CLOSE, &[closed]) = (number, &data[..])
                 && let Some(input) = inputs.get_mut(usize::from(closed / 2))
             {
@@ -51,8 +51,8 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
             }
             let Some(Some(input)) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
             while !data.is_empty() {
-                let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
-                if input.send(piece).await.is_err() {
+                let chunk = data.split_to(data.len().min(CHUNK_BYTES_MAX));
+                if input.send(chunk).await.is_err() {
                     break;
                 }
             }
@@ -80,38 +80,38 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
 
 /// The outgoing channels of one port.
 struct PortChannels {
-    dialect: ChannelProtocol,
+    protocol: ChannelProtocol,
     data: u8,
     out: mpsc::Sender<Message>,
 }
 
 impl PortChannels {
     async fn send_on(&self, number: u8, data: &[u8]) -> bool {
-        self.out.send(self.dialect.encode(number, data)).await.is_ok()
+        self.out.send(self.protocol.encode(number, data)).await.is_ok()
     }
 }
 
-async fn connection(route: Arc<PodRoute>, port: u16, side: PortChannels, received: mpsc::Receiver<Bytes>) {
-    for number in [side.data, side.data + 1] {
-        if !side.send_on(number, &port.to_le_bytes()).await {
+async fn connection(route: Arc<PodRoute>, port: u16, channels: PortChannels, received: mpsc::Receiver<Bytes>) {
+    for number in [channels.data, channels.data + 1] {
+        if !channels.send_on(number, &port.to_le_bytes()).await {
             return;
         }
     }
-    if let Err(status) = relay(&route, port, &side, received).await {
-        side.send_on(side.data + 1, status.message.as_bytes()).await;
+    if let Err(status) = relay(&route, port, &channels, received).await {
+        channels.send_on(channels.data + 1, status.message.as_bytes()).await;
     }
 }
 
 async fn relay(
     route: &PodRoute,
     port: u16,
-    side: &PortChannels,
+    channels: &PortChannels,
     mut received: mpsc::Receiver<Bytes>,
 ) -> Result<(), Status> {
     let request = NodeRequest::PortForward { target: route.target.clone(), port };
     let NodeStream { send, mut receive } = route.nodes.open(&route.node, request).await?;
 
-    let up = async {
+    let upstream = async {
         while let Some(data) = received.recv().await {
             if send.send(Frame { channel: channel::DATA, data }).await.is_err() {
                 // The pod stopped reading, but its output must still be delivered.
@@ -122,10 +122,10 @@ async fn relay(
         std::future::pending::<()>().await;
     };
 
-    let down = async {
+    let downstream = async {
         while let Some(frame) = receive.recv().await {
             match frame.channel {
-                channel::DATA if !side.send_on(side.data, &frame.data).await => return Ok(()),
+                channel::DATA if !channels.send_on(channels.data, &frame.data).await => return Ok(()),
                 channel::ERROR => return parse_final_status(&frame.data),
                 _ => {}
             }
@@ -133,5 +133,5 @@ async fn relay(
         Ok(())
     };
 
-    tokio::select! { () = up => Ok(()), outcome = down => outcome }
+    tokio::select! { () = upstream => Ok(()), outcome = downstream => outcome }
 }

@@ -75,24 +75,24 @@ pub fn start(upgrade: Upgrade, node: NodeStream, requested: RequestedStreams) ->
 }
 
 /// The status sent when the node's stream ends without an exit status.
-fn lost() -> Bytes {
+fn lost_status() -> Bytes {
     let status = Status::internal_error("the stream to the node ended before the command did");
     Bytes::from(status.to_value().to_string())
 }
 
-/// Whether to forward a client frame. `closes` is true if the protocol has channel 255.
-fn accepts(frame: &Frame, requested: RequestedStreams, closes: bool) -> bool {
+/// Whether to forward a client frame. `supports_close` is true if the protocol has channel 255.
+fn accepts(frame: &Frame, requested: RequestedStreams, supports_close: bool) -> bool {
     match frame.channel {
         channel::STDIN => requested.stdin,
         channel::RESIZE => requested.tty,
-        channel::CLOSE => closes && frame.data.as_ref() == [channel::STDIN],
+        channel::CLOSE => supports_close && frame.data.as_ref() == [channel::STDIN],
         _ => false,
     }
 }
 
-async fn websocket(mut socket: WebSocket, node: NodeStream, requested: RequestedStreams, dialect: ChannelProtocol) {
+async fn websocket(mut socket: WebSocket, node: NodeStream, requested: RequestedStreams, protocol: ChannelProtocol) {
     // An empty message on the client's first channel signals that the command is connected.
-    if socket.send(dialect.encode(requested.first_output_channel(), &[])).await.is_err() {
+    if socket.send(protocol.encode(requested.first_output_channel(), &[])).await.is_err() {
         return;
     }
 
@@ -100,22 +100,22 @@ async fn websocket(mut socket: WebSocket, node: NodeStream, requested: Requested
     let (mut sink, mut source) = socket.split();
     let NodeStream { send, mut receive } = node;
     let output = async {
-        if !to_client(&mut receive, &mut sink, requested, dialect).await {
+        if !to_client(&mut receive, &mut sink, requested, protocol).await {
             // The client has left, but input that it sent before may still be unread.
             receive.close();
             std::future::pending::<()>().await;
         }
     };
     let is_complete = tokio::select! {
-        () = to_node(&mut source, &send, requested, dialect) => false,
+        () = to_node(&mut source, &send, requested, protocol) => false,
         () = output => true,
     };
 
     drop(send);
     if is_complete {
         // Drain first: closing with unread input sends a TCP reset, which discards output that the client has not read.
-        let rest = async { while let Some(Ok(_)) = source.next().await {} };
-        let _ = tokio::time::timeout(CLOSE_WAIT_MAX, rest).await;
+        let drain = async { while let Some(Ok(_)) = source.next().await {} };
+        let _ = tokio::time::timeout(CLOSE_WAIT_MAX, drain).await;
     }
 }
 
@@ -124,19 +124,19 @@ async fn to_node(
     source: &mut SplitStream<WebSocket>,
     node: &mpsc::Sender<Frame>,
     requested: RequestedStreams,
-    dialect: ChannelProtocol,
+    protocol: ChannelProtocol,
 ) {
     while let Some(Ok(received)) = source.next().await {
         if matches!(received, Message::Close(_)) {
             return;
         }
-        let Some((channel, mut data)) = dialect.decode(received) else { continue };
+        let Some((channel, mut data)) = protocol.decode(received) else { continue };
 
         // Split into chunks, so that queue lengths bound memory. Empty messages are forwarded too.
         loop {
-            let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
-            let frame = Frame { channel, data: piece };
-            if accepts(&frame, requested, dialect.closes) {
+            let chunk = data.split_to(data.len().min(CHUNK_BYTES_MAX));
+            let frame = Frame { channel, data: chunk };
+            if accepts(&frame, requested, protocol.closes) {
                 // If the command stopped reading, its exit status follows.
                 let _ = node.send(frame).await;
             }
@@ -152,12 +152,12 @@ async fn to_client(
     node: &mut mpsc::Receiver<Frame>,
     sink: &mut SplitSink<WebSocket, Message>,
     requested: RequestedStreams,
-    dialect: ChannelProtocol,
+    protocol: ChannelProtocol,
 ) -> bool {
     let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         let frame = tokio::select! {
-            frame = node.recv() => frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost() }),
+            frame = node.recv() => frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost_status() }),
             _ = pings.tick() => {
                 if sink.send(Message::Ping(Bytes::new())).await.is_err() {
                     return false;
@@ -167,10 +167,10 @@ async fn to_client(
         };
 
         let is_last = frame.channel == channel::ERROR;
-        let data = if is_last && !dialect.status { failure(&frame.data) } else { Some(frame.data) };
+        let data = if is_last && !protocol.status { failure_message(&frame.data) } else { Some(frame.data) };
         if let Some(data) = data
             && requested.receives(frame.channel)
-            && sink.send(dialect.encode(frame.channel, &data)).await.is_err()
+            && sink.send(protocol.encode(frame.channel, &data)).await.is_err()
         {
             return false;
         }
@@ -182,7 +182,7 @@ async fn to_client(
 }
 
 /// The exit status in the oldest protocols: a failure's message, or nothing on success.
-fn failure(status: &[u8]) -> Option<Bytes> {
+fn failure_message(status: &[u8]) -> Option<Bytes> {
     match skiff_json::from_slice::<Status>(status) {
         Ok(status) if status.status == "Success" => None,
         Ok(status) => Some(status.message.into()),
@@ -224,7 +224,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
         outputs.insert(channel, send);
         if matches!(channel, channel::STDIN | channel::RESIZE) {
             // Detached, so that input which was received is still passed on after the client has left.
-            tokio::spawn(feed(channel, receive, node.send.clone()));
+            tokio::spawn(forward_input(channel, receive, node.send.clone()));
         }
     }
 
@@ -240,7 +240,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
                 session.ping();
             }
             frame = node.receive.recv() => {
-                let frame = frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost() });
+                let frame = frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost_status() });
                 if let Some(output) = outputs.get(&frame.channel)
                     && output.data(frame.data).await.is_err()
                 {
@@ -261,7 +261,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedSt
 }
 
 /// Forwards one client stream, including its end.
-async fn feed(channel: u8, mut receive: Inbox, node: mpsc::Sender<Frame>) {
+async fn forward_input(channel: u8, mut receive: Inbox, node: mpsc::Sender<Frame>) {
     while let Some(Incoming::Data(data)) = receive.recv().await {
         if node.send(Frame { channel, data }).await.is_err() {
             return;

@@ -62,10 +62,11 @@ pub fn requests_upgrade(parts: &Parts, protocol: &str) -> bool {
     values.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case(protocol))
 }
 
-fn choose(requested: &[&str], known: &[&'static str]) -> Result<&'static str, Status> {
-    let found = known.iter().find(|protocol| requested.contains(protocol));
-    found.copied().ok_or_else(|| {
-        let message = format!("unable to negotiate protocol: client supports {requested:?}, server supports {known:?}");
+fn choose(requested: &[&str], supported: &[&'static str]) -> Result<&'static str, Status> {
+    let chosen = supported.iter().find(|protocol| requested.contains(protocol));
+    chosen.copied().ok_or_else(|| {
+        let message =
+            format!("unable to negotiate protocol: client supports {requested:?}, server supports {supported:?}");
         Status::failure(403, "Forbidden", message)
     })
 }
@@ -101,7 +102,7 @@ where
 /// SPDY inside the binary messages of a WebSocket.
 pub fn tunnel(socket: WebSocket) -> Session {
     let (sink, stream) = socket.split();
-    let pieces = stream.filter_map(|message| async {
+    let chunks = stream.filter_map(|message| async {
         match message {
             Ok(Message::Binary(bytes)) => Some(Ok(bytes)),
             Ok(_) => None,
@@ -111,5 +112,5 @@ pub fn tunnel(socket: WebSocket) -> Session {
     let sink =
         sink.sink_map_err(io::Error::other).with(|bytes: Bytes| async { Ok::<_, io::Error>(Message::Binary(bytes)) });
 
-    Session::start(StreamReader::new(Box::pin(pieces)), SinkWriter::new(CopyToBytes::new(Box::pin(sink))))
+    Session::start(StreamReader::new(Box::pin(chunks)), SinkWriter::new(CopyToBytes::new(Box::pin(sink))))
 }

@@ -43,19 +43,20 @@ pub struct CrdFinalizers(HashMap<String, FinalizerTask>);
 impl CrdFinalizers {
     /// Starts a task for each deleted CRD, and stops tasks that are obsolete. `client` is fenced to `term`.
     pub fn sync(&mut self, client: &Client, term: Term, definitions: &CrdCache, all_definitions: &[Arc<Definition>]) {
-        let is_held = |definition: &&Arc<Definition>| {
+        let has_cleanup_finalizer = |definition: &&Arc<Definition>| {
             definition.metadata.finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER)
         };
         let deleted: HashMap<&str, &Arc<Definition>> = all_definitions
             .iter()
             .filter(|definition| definition.is_being_deleted())
-            .filter(is_held)
+            .filter(has_cleanup_finalizer)
             .map(|definition| (definition.metadata.uid.as_str(), definition))
             .collect();
 
-        let goes_on =
-            |uid: &str, end: &FinalizerTask| end.term == term && !end.task.is_finished() && deleted.contains_key(uid);
-        self.0.retain(|uid, end| goes_on(uid, end));
+        let should_keep = |uid: &str, running: &FinalizerTask| {
+            running.term == term && !running.task.is_finished() && deleted.contains_key(uid)
+        };
+        self.0.retain(|uid, running| should_keep(uid, running));
 
         for (uid, definition) in deleted {
             self.0.entry(uid.to_owned()).or_insert_with(|| {
@@ -165,20 +166,20 @@ async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str, uid: 
 /// Reads the current CRD. Returns `None` if it was deleted or replaced.
 async fn find(client: &Client, definition: &Definition) -> Result<Option<Value>, Status> {
     let kind = super::kind()?;
-    let found = client.find(&kind, "", &definition.metadata.name).await?;
-    Ok(found.filter(|object| meta::uid(object) == definition.metadata.uid))
+    let current = client.find(&kind, "", &definition.metadata.name).await?;
+    Ok(current.filter(|object| meta::uid(object) == definition.metadata.uid))
 }
 
 /// Removes the cleanup finalizer.
 async fn remove_finalizer(client: &Client, definition: &Definition) -> Result<(), Status> {
     let kind = super::kind()?;
     let Some(mut object) = find(client, definition).await? else { return Ok(()) };
-    let left: Vec<String> = meta::finalizers(&object)
+    let remaining: Vec<String> = meta::finalizers(&object)
         .into_iter()
         .filter(|finalizer| *finalizer != CLEANUP_FINALIZER)
         .map(String::from)
         .collect();
-    meta::set(&mut object, "finalizers", left);
+    meta::set(&mut object, "finalizers", remaining);
     client.update(&kind, "", object).await.map(drop)
 }
 

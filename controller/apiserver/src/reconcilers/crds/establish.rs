@@ -15,8 +15,8 @@ pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn kind() -> Result<Arc<Kind>, Status> {
-    let found = kinds::by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    found.ok_or_else(|| Status::internal_error("the CustomResourceDefinition kind is not registered"))
+    let kind = kinds::by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    kind.ok_or_else(|| Status::internal_error("the CustomResourceDefinition kind is not registered"))
 }
 
 /// Updates a CRD's status if it is out of date.
@@ -32,8 +32,8 @@ pub async fn update_status(
     let kind = super::kind()?;
     let Some(mut object) = client.find(&kind, "", &definition.metadata.name).await? else { return Ok(()) };
 
-    let others = TakenNames::of(definition, all_definitions.iter().map(|other| &**other));
-    let Some(status) = custom::desired_status(definition, &object, &others, client.outside().now()) else {
+    let taken_names = TakenNames::of(definition, all_definitions.iter().map(|other| &**other));
+    let Some(status) = custom::desired_status(definition, &object, &taken_names, client.outside().now()) else {
         return Ok(());
     };
 

@@ -21,11 +21,11 @@ pub async fn run(client: Client, definitions: CrdCache) -> TaskResult {
     let mut backoff = BACKOFF_MIN;
 
     loop {
-        let leading = leadership.borrow_and_update().clone();
+        let leader_state = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
-        let all_definitions = if leading.is_leader() { definitions.all() } else { Vec::new() };
-        let client = client.fenced(leading.term);
-        finalizers.sync(&client, leading.term, &definitions, &all_definitions);
+        let all_definitions = if leader_state.is_leader() { definitions.all() } else { Vec::new() };
+        let client = client.fenced(leader_state.term);
+        finalizers.sync(&client, leader_state.term, &definitions, &all_definitions);
         let is_done = establish_all(&client, &all_definitions).await;
 
         backoff = if is_done { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };

@@ -34,8 +34,8 @@ fn kind(group: &str, resource: &str) -> Result<Arc<Kind>, Status> {
 }
 
 async fn list_all(client: &Client, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
-    let found = client.state.scan(&keys::prefix_of(group, resource)).await?;
-    Ok(found.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
+    let response = client.state.scan(&keys::prefix_of(group, resource)).await?;
+    Ok(response.kvs.iter().map(|kv| Stored::of(kv).decode()).collect())
 }
 
 /// Creates the default ServiceCIDR if it is missing.
@@ -66,16 +66,20 @@ pub async fn run(client: Client, ranges: ServiceRanges) -> TaskResult {
     let mut leadership = state.store.store().leadership();
     let mut changes = ranges.changes();
     let mut repair_at = Instant::now();
+
     loop {
-        let leading = leadership.borrow_and_update().clone();
+        let leader_state = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
         let is_ready = state.ready.load(Ordering::Acquire);
         let mut wait = if is_ready { REPAIR_INTERVAL } else { RETRY_INTERVAL };
-        if is_ready && leading.is_leader() {
-            let client = client.fenced(leading.term);
+        if is_ready && leader_state.is_leader() {
+            let client = client.fenced(leader_state.term);
             let mut repaired = Ok(());
             if Instant::now() >= repair_at {
-                repaired = repair(&client).await.map(|_| repair_at = Instant::now() + REPAIR_INTERVAL);
+                repaired = repair(&client).await;
+                if repaired.is_ok() {
+                    repair_at = Instant::now() + REPAIR_INTERVAL;
+                }
             }
 
             let reconciled = repaired.and(reconcile_ranges(&client).await);
@@ -98,7 +102,7 @@ async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
     ensure(client).await?;
     let kind = kind(GROUP, "servicecidrs")?;
     let existing = list_all(client, GROUP, "servicecidrs").await?;
-    let taken: Vec<IpAddr> = if existing.iter().any(meta::is_being_deleted) {
+    let allocated: Vec<IpAddr> = if existing.iter().any(meta::is_being_deleted) {
         let addresses = list_all(client, GROUP, "ipaddresses").await?;
         let managed = addresses
             .iter()
@@ -110,7 +114,7 @@ async fn reconcile_ranges(client: &Client) -> Result<bool, Status> {
 
     let mut is_done = !existing.iter().any(meta::is_being_deleted);
     for object in &existing {
-        let step = plan::step(object, &existing, &taken, client.outside().now());
+        let step = plan::step(object, &existing, &allocated, client.outside().now());
         if matches!(step, Step::Nothing | Step::Wait) {
             continue;
         }
@@ -153,8 +157,8 @@ async fn repair(client: &Client) -> Result<(), Status> {
     let kind = kind(GROUP, "ipaddresses")?;
     let allocations =
         async { Ok((list_all(client, GROUP, "ipaddresses").await?, allocation::legacy_records(&client.state).await?)) };
-    let ((addresses, earlier), services) = read(allocations, list_all(client, "", "services")).await?;
-    allocation::delete_orphaned_records(&client.state, &earlier, &services).await?;
+    let ((addresses, legacy_records), services) = read(allocations, list_all(client, "", "services")).await?;
+    allocation::delete_orphaned_records(&client.state, &legacy_records, &services).await?;
 
     let (missing, unused) = plan::mismatches(&services, &addresses, allocation::MANAGER);
     for (ip, service) in missing {

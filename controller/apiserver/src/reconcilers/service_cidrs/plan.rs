@@ -33,16 +33,16 @@ fn set_ready(object: &Value, status: &str, reason: &str, message: &str, now: Tim
             .iter()
             .all(|(key, text)| meta::str_at(condition, &[key]) == *text)
     });
-    let at = meta::format_time(now);
+    let time = meta::format_time(now);
     let condition =
-        json!({"type": READY, "status": status, "lastTransitionTime": at, "reason": reason, "message": message});
+        json!({"type": READY, "status": status, "lastTransitionTime": time, "reason": reason, "message": message});
     if is_set { Step::Nothing } else { Step::SetCondition(condition) }
 }
 
-/// The next step for one of `all_cidrs`. `taken` are the allocated IPs.
-pub fn step(object: &Value, all_cidrs: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
+/// The next step for one of `all_cidrs`. `allocated` are the IPs in use.
+pub fn step(object: &Value, all_cidrs: &[Value], allocated: &[IpAddr], now: Timestamp) -> Step {
     let has_finalizer = meta::finalizers(object).contains(&FINALIZER);
-    let Some(since) = meta::deletion_timestamp(object) else {
+    let Some(deleted_at) = meta::deletion_timestamp(object) else {
         if !has_finalizer {
             return Step::AddFinalizer;
         }
@@ -58,34 +58,34 @@ pub fn step(object: &Value, all_cidrs: &[Value], taken: &[IpAddr], now: Timestam
 
     let others =
         all_cidrs.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
-    let others: Vec<ServiceCidr> = others.flat_map(ranges).collect();
+    let other_ranges: Vec<ServiceCidr> = others.flat_map(ranges).collect();
     let contains = |cidrs: &[ServiceCidr], address: IpAddr| cidrs.iter().any(|range| range.offset(address).is_some());
     let own_ranges = ranges(object);
-    if taken.iter().any(|address| contains(&own_ranges, *address) && !contains(&others, *address)) {
+    if allocated.iter().any(|address| contains(&own_ranges, *address) && !contains(&other_ranges, *address)) {
         let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
         return set_ready(object, "False", "Terminating", message, now);
     }
 
-    if now.as_second() - since.as_second() >= DELETION_GRACE_SECONDS { Step::RemoveFinalizer } else { Step::Wait }
+    if now.as_second() - deleted_at.as_second() >= DELETION_GRACE_SECONDS { Step::RemoveFinalizer } else { Step::Wait }
 }
 
 /// Returns the Service IPs that lack an IPAddress, and the IPAddresses that no Service uses.
-pub fn mismatches(services: &[Value], addresses: &[Value], managed: &str) -> (Vec<(String, Value)>, Vec<String>) {
+pub fn mismatches(services: &[Value], addresses: &[Value], manager: &str) -> (Vec<(String, Value)>, Vec<String>) {
     let cluster_ips = |service: &Value| {
         let ips = meta::list_at(service, &["spec", "clusterIPs"]).iter().filter_map(Value::as_str);
         ips.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect::<Vec<_>>()
     };
-    let held: BTreeMap<String, &Value> =
+    let services_by_ip: BTreeMap<String, &Value> =
         services.iter().flat_map(|service| cluster_ips(service).into_iter().map(move |ip| (ip, service))).collect();
 
-    let known: BTreeSet<&str> = addresses.iter().map(meta::name).collect();
-    let missing = held.iter().filter(|(ip, _)| !known.contains(ip.as_str()));
+    let existing: BTreeSet<&str> = addresses.iter().map(meta::name).collect();
+    let missing = services_by_ip.iter().filter(|(ip, _)| !existing.contains(ip.as_str()));
 
-    let is_ours = |address: &&Value| meta::label(address, "ipaddress.kubernetes.io/managed-by") == Some(managed);
-    let left = addresses.iter().filter(is_ours).map(meta::name).filter(|ip| !held.contains_key(*ip));
+    let is_managed = |address: &&Value| meta::label(address, "ipaddress.kubernetes.io/managed-by") == Some(manager);
+    let unused = addresses.iter().filter(is_managed).map(meta::name).filter(|ip| !services_by_ip.contains_key(*ip));
 
-    (missing.map(|(ip, service)| (ip.clone(), (*service).clone())).collect(), left.map(String::from).collect())
+    (missing.map(|(ip, service)| (ip.clone(), (*service).clone())).collect(), unused.map(String::from).collect())
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl From<Permission> for Attributes {
-    fn from(right: Permission) -> Self {
-        let Permission { verb, group, resource, namespace, name } = right;
+    fn from(permission: Permission) -> Self {
+        let Permission { verb, group, resource, namespace, name } = permission;
         let (resource, subresource) = resource.split_once('/').unwrap_or((&resource, ""));
         Attributes {
             verb,
@@ -36,14 +36,14 @@ impl From<Permission> for Attributes {
 }
 
 /// Treats a Basic password as a bearer token and ignores the user name, for clients that only support passwords.
-fn token_for_password(headers: &mut HeaderMap) {
-    let basic = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|text| {
-        let (scheme, pair) = text.trim().split_once(' ')?;
-        let pair = base64::engine::general_purpose::STANDARD.decode(pair.trim()).ok()?;
-        let pair = String::from_utf8(pair).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-        Some(format!("Bearer {}", pair.split_once(':')?.1))
+fn convert_basic_to_bearer(headers: &mut HeaderMap) {
+    let bearer = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|text| {
+        let (scheme, credentials) = text.trim().split_once(' ')?;
+        let credentials = base64::engine::general_purpose::STANDARD.decode(credentials.trim()).ok()?;
+        let credentials = String::from_utf8(credentials).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        Some(format!("Bearer {}", credentials.split_once(':')?.1))
     });
-    if let Some(mut value) = basic.and_then(|text| HeaderValue::from_str(&text).ok()) {
+    if let Some(mut value) = bearer.and_then(|text| HeaderValue::from_str(&text).ok()) {
         value.set_sensitive(true);
         headers.insert(AUTHORIZATION, value);
     }
@@ -57,9 +57,9 @@ impl ApiServer {
         mut request: Request<Body>,
         certificate: Option<&UserInfo>,
     ) -> Response {
-        let started = Instant::now();
+        let started_at = Instant::now();
         self.state.metrics.begin();
-        token_for_password(request.headers_mut());
+        convert_basic_to_bearer(request.headers_mut());
         let verb = request.method().as_str().to_ascii_lowercase();
         let info = RequestInfo { verb, path: request.uri().path().to_owned(), ..Default::default() };
         let mut trace = RequestTrace::of(&self.state, &request, &info);
@@ -70,7 +70,7 @@ impl ApiServer {
             Err(status) => service.error_response(&trace.record_error(status)),
         };
 
-        self.state.metrics.end(&info.verb, "", response.status().as_u16(), started.elapsed());
+        self.state.metrics.end(&info.verb, "", response.status().as_u16(), started_at.elapsed());
         trace.finish(response)
     }
 
@@ -93,8 +93,8 @@ impl ApiServer {
 
         let required = service.required_permission(&request.method, path).map(Attributes::from);
         let verb = request.method.as_str().to_ascii_lowercase();
-        let visit = Attributes { verb, path: Some(path.to_owned()), ..Default::default() };
-        let attributes = required.as_ref().unwrap_or(&visit);
+        let path_attributes = Attributes { verb, path: Some(path.to_owned()), ..Default::default() };
+        let attributes = required.as_ref().unwrap_or(&path_attributes);
         let impersonation = impersonate(&self.state.authorizer, &user, &request.headers, attributes).await?;
         if let Some(impersonation) = &impersonation {
             trace.set_impersonated(impersonation);
@@ -112,11 +112,11 @@ impl ApiServer {
     fn permission_check(&self, user: UserInfo) -> PermissionCheck {
         let state = self.state.clone();
         let user = Arc::new(user);
-        Arc::new(move |right| {
+        Arc::new(move |permission| {
             let state = state.clone();
             let user = user.clone();
             Box::pin(async move {
-                matches!(authorize::decide(&state.authorizer, &user, &right.into()).await, Ok(Decision::Allow(_)))
+                matches!(authorize::decide(&state.authorizer, &user, &permission.into()).await, Ok(Decision::Allow(_)))
             })
         })
     }
@@ -130,7 +130,7 @@ mod tests {
     fn a_token_may_come_as_a_password() {
         let check = |sent: &str, expect: &str| {
             let mut headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_str(sent).unwrap())]);
-            token_for_password(&mut headers);
+            convert_basic_to_bearer(&mut headers);
             assert_eq!(headers[AUTHORIZATION], expect, "{sent}");
         };
         check("Basic YW55OmEuYi5j", "Bearer a.b.c");

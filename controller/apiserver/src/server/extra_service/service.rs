@@ -34,7 +34,7 @@ pub trait ExtraService: Send + Sync {
     /// Formats an authentication or authorization error (401, 403 or a server error) in the service's own format.
     fn error_response(&self, status: &Status) -> Response;
 
-    fn handle(&self, request: Request<Body>, may: PermissionCheck) -> BoxFuture<'static, Response>;
+    fn handle(&self, request: Request<Body>, is_allowed: PermissionCheck) -> BoxFuture<'static, Response>;
 }
 
 /// The service as stored in the configuration.

@@ -23,14 +23,14 @@ impl SelectorAttrs {
             labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect();
         labels.sort();
 
-        let mut of_kind: Vec<_> = field_selector::of_kind(kind)
+        let mut fields: Vec<_> = field_selector::of_kind(kind)
             .into_iter()
             .map(|field| (field.to_owned(), field_selector::field_of(kind, &object, field)))
             .filter(|(_, value)| !value.is_empty())
             .collect();
-        of_kind.sort();
+        fields.sort();
 
-        SelectorAttrs { labels, fields: of_kind }
+        SelectorAttrs { labels, fields }
     }
 
     pub fn matches_labels(&self, selector: &LabelSelector) -> bool {
@@ -48,8 +48,8 @@ impl SelectorAttrs {
 
 /// The value of a name in sorted pairs.
 pub fn find<'a, T: AsRef<str>>(pairs: &'a [(T, T)], name: &str) -> Option<&'a str> {
-    let at = pairs.binary_search_by(|(have, _)| have.as_ref().cmp(name)).ok()?;
-    Some(pairs[at].1.as_ref())
+    let index = pairs.binary_search_by(|(key, _)| key.as_ref().cmp(name)).ok()?;
+    Some(pairs[index].1.as_ref())
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ struct Entry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum By {
+enum AttrSource {
     Label,
     Field,
 }
@@ -50,7 +50,7 @@ struct KindIndex {
     /// Keys that cannot be decrypted. While there are any, lists fall back to a scan, which reports the error.
     unreadable: BTreeSet<Symbol>,
     /// The keys of the objects that have a pair.
-    keys_by_pair: HashMap<(By, Symbol, Symbol), KeySet>,
+    keys_by_pair: HashMap<(AttrSource, Symbol, Symbol), KeySet>,
 }
 
 /// The index. See [`super`].
@@ -59,7 +59,7 @@ pub struct SelectorIndex {
     /// By `group/resource/`.
     kinds: HashMap<String, KindIndex>,
     /// The kinds that lists have asked for, by the same prefix.
-    wanted: Mutex<BTreeSet<String>>,
+    requested: Mutex<BTreeSet<String>>,
     interner: Interner,
 }
 
@@ -88,7 +88,7 @@ impl Default for SelectorIndex {
     fn default() -> SelectorIndex {
         let registry = kinds::builtin().clone();
         let interner = Interner::default();
-        SelectorIndex { registry, kinds: HashMap::new(), wanted: Mutex::default(), interner }
+        SelectorIndex { registry, kinds: HashMap::new(), requested: Mutex::default(), interner }
     }
 }
 
@@ -96,10 +96,10 @@ impl Index for SelectorIndex {
     const BY_KIND: bool = true;
 
     fn outdated(&self, registry: &Registry) -> Vec<String> {
-        let wanted = self.wanted.lock();
+        let requested = self.requested.lock();
         let is_current =
             |prefix: &&String| self.kinds.contains_key(*prefix) && is_same(&self.registry, registry, prefix);
-        wanted.iter().filter(|prefix| !is_current(prefix)).cloned().collect()
+        requested.iter().filter(|prefix| !is_current(prefix)).cloned().collect()
     }
 
     fn set_kinds(&mut self, registry: &Arc<Registry>, outdated: &[String]) {
@@ -114,7 +114,7 @@ impl Index for SelectorIndex {
                     self.kinds.insert(key_prefix.clone(), empty);
                 }
                 None => {
-                    self.wanted.get_mut().remove(key_prefix);
+                    self.requested.get_mut().remove(key_prefix);
                 }
             }
         }
@@ -125,11 +125,11 @@ impl Index for SelectorIndex {
         let Some((kind_index, interner)) = self.of(key) else { return };
         kind_index.unreadable.remove(key);
         let entry = object.map(|json| {
-            let marks = SelectorAttrs::of(&kind_index.kind, json);
+            let attrs = SelectorAttrs::of(&kind_index.kind, json);
             let mut intern_pairs = |pairs: &[(String, String)]| {
                 pairs.iter().map(|(key, value)| (interner.intern(key), interner.intern(value))).collect()
             };
-            Entry { labels: intern_pairs(&marks.labels), fields: intern_pairs(&marks.fields) }
+            Entry { labels: intern_pairs(&attrs.labels), fields: intern_pairs(&attrs.fields) }
         });
         kind_index.set(key, entry, interner);
     }
@@ -171,14 +171,14 @@ impl KindIndex {
             }
         }
 
-        let before = match new {
+        let replaced = match new {
             Some(new) => self.entries.insert(key, new),
             None => self.entries.remove(&key),
         };
         drop(new_pairs);
 
-        let before = before.into_iter().flat_map(|entry| [entry.labels, entry.fields]);
-        for (name, value) in before.flat_map(Vec::from) {
+        let replaced = replaced.into_iter().flat_map(|entry| [entry.labels, entry.fields]);
+        for (name, value) in replaced.flat_map(Vec::from) {
             interner.release(name);
             interner.release(value);
         }
@@ -195,23 +195,23 @@ impl KindIndex {
     /// The smallest candidate set for the equality requirements, or `None` if there are none.
     fn narrowest(&self, query: &SelectorQuery<'_>) -> Option<&KeySet> {
         static NONE: KeySet = KeySet::none();
-        let labels = query.labels.exact_pairs().map(|(name, value)| (By::Label, name, value));
+        let labels = query.labels.exact_pairs().map(|(name, value)| (AttrSource::Label, name, value));
         let required = query.fields.terms().iter().filter(|term| !term.negated && !term.value.is_empty());
         let field_lookups = required
             .filter(|term| !field_selector::is_in_key(&term.field))
-            .map(|term| (By::Field, term.field.as_str(), term.value.as_str()));
-        let keys_with = |(source, name, value): (By, &str, &str)| {
+            .map(|term| (AttrSource::Field, term.field.as_str(), term.value.as_str()));
+        let keys_with = |(source, name, value): (AttrSource, &str, &str)| {
             self.keys_by_pair.get(&(source, name.into(), value.into())).unwrap_or(&NONE)
         };
         labels.chain(field_lookups).map(keys_with).min_by_key(|keys| keys.len())
     }
 }
 
-fn pairs(entry: &Entry) -> Vec<(By, Symbol, Symbol)> {
-    let index_keys = |source: By, pairs: &Pairs| {
+fn pairs(entry: &Entry) -> Vec<(AttrSource, Symbol, Symbol)> {
+    let index_keys = |source: AttrSource, pairs: &Pairs| {
         pairs.iter().map(|(key, value)| (source, key.clone(), value.clone())).collect::<Vec<_>>()
     };
-    [index_keys(By::Label, &entry.labels), index_keys(By::Field, &entry.fields)].concat()
+    [index_keys(AttrSource::Label, &entry.labels), index_keys(AttrSource::Field, &entry.fields)].concat()
 }
 
 impl SelectorIndex {
@@ -226,7 +226,7 @@ impl SelectorIndex {
             !self.kinds.contains_key(*key_prefix) && *key_prefix != UNINDEXED && kind_at(registry, key_prefix).is_some()
         };
         let Some(key_prefix) = kind_of(scope).filter(is_missing) else { return false };
-        self.wanted.lock().insert(key_prefix.to_owned());
+        self.requested.lock().insert(key_prefix.to_owned());
         true
     }
 
@@ -242,17 +242,17 @@ impl SelectorIndex {
             return None;
         }
 
-        let from = (Bound::Included(query.scope), Bound::Unbounded);
-        let within = |key: &str| key.starts_with(query.scope);
+        let bounds = (Bound::Included(query.scope), Bound::Unbounded);
+        let is_in_scope = |key: &str| key.starts_with(query.scope);
         let matching = |key: &Symbol, entry: &Entry| kind_index.matches(entry, query).then(|| key.to_string());
 
         Some(match kind_index.narrowest(query) {
             Some(keys) => {
-                let keys = keys.since(query.scope).take_while(|key| within(key));
+                let keys = keys.since(query.scope).take_while(|key| is_in_scope(key));
                 keys.filter_map(|key| matching(key, kind_index.entries.get(key)?)).collect()
             }
             None => {
-                let entries = kind_index.entries.range::<str, _>(from).take_while(|(key, _)| within(key));
+                let entries = kind_index.entries.range::<str, _>(bounds).take_while(|(key, _)| is_in_scope(key));
                 entries.filter_map(|(key, entry)| matching(key, entry)).collect()
             }
         })

@@ -36,24 +36,24 @@ impl SelectorCache {
         self.0.follow(store, keys::ROOT.to_owned()).await
     }
 
-    /// The sorted keys (relative to the object root) that match, and the revision at which they do. `fresh` sets the
-    /// minimum consistency, and `kinds` is the request's registry. Returns `None` if the caller must scan instead.
+    /// The sorted keys (relative to the object root) that match, and the revision at which they do. `consistency` is
+    /// the minimum, and `kinds` is the request's registry. Returns `None` if the caller must scan instead.
     pub async fn pick(
         &self,
         store: &ObjectStore,
         kinds: &Arc<Registry>,
         query: &SelectorQuery<'_>,
-        fresh: Consistency,
+        consistency: Consistency,
     ) -> Option<(Vec<String>, Revision)> {
-        let reached = async {
+        let catch_up = async {
             self.0.reload_while(|index| index.request(&store.kinds().now(), query.scope)).await;
-            match fresh {
+            match consistency {
                 Consistency::Linearizable => self.0.catch_up(store).await,
                 Consistency::Local => self.0.catch_up_local(store).await,
             }
         };
         // A scan may succeed even if the index is stalled.
-        tokio::time::timeout(WAIT_MAX, reached).await.ok()?.ok()?;
+        tokio::time::timeout(WAIT_MAX, catch_up).await.ok()?.ok()?;
 
         // The index may still reflect the previous kinds.
         let pick =

@@ -30,65 +30,77 @@ enum Source {
 }
 
 /// Compiles parts of a configuration and collects their errors.
-struct Reader<'p> {
+struct RuleCompiler<'p> {
     problems: &'p mut Vec<FieldError>,
 }
 
-impl Reader<'_> {
-    fn expression(&mut self, at: &str, text: &str, over: ExpressionInput, gives: ResultType) -> Option<Expression> {
-        let read = Expression::compile(text, over, gives);
-        read.map_err(|error| self.problems.push(FieldError::invalid(at, text, error))).ok()
+impl RuleCompiler<'_> {
+    fn expression(
+        &mut self,
+        path: &str,
+        text: &str,
+        input: ExpressionInput,
+        result_type: ResultType,
+    ) -> Option<Expression> {
+        let compiled = Expression::compile(text, input, result_type);
+        compiled.map_err(|error| self.problems.push(FieldError::invalid(path, text, error))).ok()
     }
 
-    /// `is_prefixed`: whether a prefix must be named beside a claim.
-    fn source(&mut self, at: &str, from: &Mapping, gives: ResultType, is_prefixed: bool) -> Option<Source> {
-        match (from.claim.as_str(), from.expression.as_str()) {
+    /// `requires_prefix`: whether a mapping that specifies a claim must also specify a prefix.
+    fn source(
+        &mut self,
+        path: &str,
+        mapping: &Mapping,
+        result_type: ResultType,
+        requires_prefix: bool,
+    ) -> Option<Source> {
+        match (mapping.claim.as_str(), mapping.expression.as_str()) {
             ("", "") => None,
             ("", text) => {
-                if from.prefix.is_some() {
+                if mapping.prefix.is_some() {
                     self.problems.push(FieldError::forbidden(
-                        format!("{at}.prefix"),
+                        format!("{path}.prefix"),
                         "may not be specified when expression is set",
                     ));
                 }
-                self.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, gives)
+                self.expression(&format!("{path}.expression"), text, ExpressionInput::Claims, result_type)
                     .map(Source::Expression)
             }
             (claim, "") => {
-                if is_prefixed && from.prefix.is_none() {
+                if requires_prefix && mapping.prefix.is_none() {
                     let detail =
                         "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
-                    self.problems.push(FieldError::required(format!("{at}.prefix"), detail));
+                    self.problems.push(FieldError::required(format!("{path}.prefix"), detail));
                 }
-                Some(Source::Claim { name: claim.into(), prefix: from.prefix.clone().unwrap_or_default() })
+                Some(Source::Claim { name: claim.into(), prefix: mapping.prefix.clone().unwrap_or_default() })
             }
             _ => {
-                self.problems.push(FieldError::invalid(at, "", "claim and expression can't both be set"));
+                self.problems.push(FieldError::invalid(path, "", "claim and expression can't both be set"));
                 None
             }
         }
     }
 
-    fn mappings(&mut self, at: &str, from: &ClaimMappings, rules: &mut ClaimRules) {
-        rules.username = self.source(&format!("{at}.username"), &from.username, ResultType::String, true);
-        if from.username.claim.is_empty() && from.username.expression.is_empty() {
-            self.problems.push(FieldError::required(format!("{at}.username"), "claim or expression is required"));
+    fn mappings(&mut self, path: &str, mappings: &ClaimMappings, rules: &mut ClaimRules) {
+        rules.username = self.source(&format!("{path}.username"), &mappings.username, ResultType::String, true);
+        if mappings.username.claim.is_empty() && mappings.username.expression.is_empty() {
+            self.problems.push(FieldError::required(format!("{path}.username"), "claim or expression is required"));
         }
-        rules.groups = self.source(&format!("{at}.groups"), &from.groups, ResultType::Strings, true);
-        rules.uid = self.source(&format!("{at}.uid"), &from.uid, ResultType::String, false);
+        rules.groups = self.source(&format!("{path}.groups"), &mappings.groups, ResultType::Strings, true);
+        rules.uid = self.source(&format!("{path}.uid"), &mappings.uid, ResultType::String, false);
 
-        for (index, extra) in from.extra.iter().enumerate() {
-            let at = format!("{at}.extra[{index}]");
+        for (index, extra) in mappings.extra.iter().enumerate() {
+            let path = format!("{path}.extra[{index}]");
             let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
             let is_reserved = ["kubernetes.io", "k8s.io"]
                 .iter()
                 .any(|reserved| domain == *reserved || domain.ends_with(&format!(".{reserved}")));
             if domain.is_empty() || extra.key != extra.key.to_lowercase() || is_reserved {
                 let detail = "must be a lowercase, domain-prefixed path outside kubernetes.io and k8s.io, such as example.org/foo";
-                self.problems.push(FieldError::invalid(format!("{at}.key"), extra.key.as_str(), detail));
+                self.problems.push(FieldError::invalid(format!("{path}.key"), extra.key.as_str(), detail));
             }
             let compiled = self.expression(
-                &format!("{at}.valueExpression"),
+                &format!("{path}.valueExpression"),
                 &extra.value_expression,
                 ExpressionInput::Claims,
                 ResultType::Strings,
@@ -99,46 +111,55 @@ impl Reader<'_> {
 }
 
 impl ClaimRules {
-    /// Compiles the configuration at field path `at`, adding errors to `problems`.
-    pub fn read(from: &JwtAuthenticator, at: &str, problems: &mut Vec<FieldError>) -> ClaimRules {
-        check_issuer(&from.issuer, &format!("{at}.issuer"), problems);
-        let mut reader = Reader { problems };
-        let mut rules = ClaimRules { audiences: from.issuer.audiences.clone(), ..ClaimRules::default() };
+    /// Compiles the configuration at field path `path`, adding errors to `problems`.
+    pub fn read(config: &JwtAuthenticator, path: &str, problems: &mut Vec<FieldError>) -> ClaimRules {
+        check_issuer(&config.issuer, &format!("{path}.issuer"), problems);
+        let mut compiler = RuleCompiler { problems };
+        let mut rules = ClaimRules { audiences: config.issuer.audiences.clone(), ..ClaimRules::default() };
 
-        for (index, rule) in from.claim_validation_rules.iter().enumerate() {
-            let at = format!("{at}.claimValidationRules[{index}]");
+        for (index, rule) in config.claim_validation_rules.iter().enumerate() {
+            let path = format!("{path}.claimValidationRules[{index}]");
             match (rule.claim.as_str(), rule.expression.as_str()) {
-                ("", "") => reader.problems.push(FieldError::required(at, "claim or expression is required")),
+                ("", "") => compiler.problems.push(FieldError::required(path, "claim or expression is required")),
                 ("", text) => {
-                    let compiled =
-                        reader.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, ResultType::Bool);
+                    let compiled = compiler.expression(
+                        &format!("{path}.expression"),
+                        text,
+                        ExpressionInput::Claims,
+                        ResultType::Bool,
+                    );
                     rules.claims.extend(compiled.map(|compiled| (compiled, rule.message.clone())));
                 }
                 (claim, "") => rules.required.push((claim.into(), rule.required_value.clone())),
-                _ => reader.problems.push(FieldError::invalid(at, "", "claim and expression can't both be set")),
+                _ => compiler.problems.push(FieldError::invalid(path, "", "claim and expression can't both be set")),
             }
         }
 
-        reader.mappings(&format!("{at}.claimMappings"), &from.claim_mappings, &mut rules);
-        for (index, rule) in from.user_validation_rules.iter().enumerate() {
-            let at = format!("{at}.userValidationRules[{index}].expression");
-            let compiled = reader.expression(&at, &rule.expression, ExpressionInput::User, ResultType::Bool);
+        compiler.mappings(&format!("{path}.claimMappings"), &config.claim_mappings, &mut rules);
+        for (index, rule) in config.user_validation_rules.iter().enumerate() {
+            let path = format!("{path}.userValidationRules[{index}].expression");
+            let compiled = compiler.expression(&path, &rule.expression, ExpressionInput::User, ResultType::Bool);
             rules.users.extend(compiled.map(|compiled| (compiled, rule.message.clone())));
         }
 
-        if rules.trusts_unverified_mail() {
+        if rules.trusts_unverified_email() {
             let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or \
                           claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
-            let text = from.claim_mappings.username.expression.as_str();
-            problems.push(FieldError::invalid(format!("{at}.claimMappings.username.expression"), text, detail));
+            let text = config.claim_mappings.username.expression.as_str();
+            problems.push(FieldError::invalid(format!("{path}.claimMappings.username.expression"), text, detail));
         }
         rules
     }
 
-    fn trusts_unverified_mail(&self) -> bool {
+    fn trusts_unverified_email(&self) -> bool {
         let Some(Source::Expression(username)) = &self.username else { return false };
-        let others = self.extra.iter().map(|(_, read)| read).chain(self.claims.iter().map(|(read, _)| read));
-        username.uses_claim("email") && !others.chain([username]).any(|read| read.uses_claim("email_verified"))
+        let others = self
+            .extra
+            .iter()
+            .map(|(_, expression)| expression)
+            .chain(self.claims.iter().map(|(expression, _)| expression));
+        username.uses_claim("email")
+            && !others.chain([username]).any(|expression| expression.uses_claim("email_verified"))
     }
 
     /// Maps verified claims to a user. `now` is in Unix seconds.
@@ -167,7 +188,7 @@ impl ClaimRules {
         for (claim, value) in &self.required {
             match claims.get(claim) {
                 None => return Err(format!("required claim {claim} not present in ID token")),
-                Some(found) if found != value.as_str() => {
+                Some(actual) if actual != value.as_str() => {
                     return Err(format!("required claim {claim} value does not match"));
                 }
                 Some(_) => {}
@@ -186,23 +207,24 @@ impl ClaimRules {
 
     fn check_time(&self, claims: &Value, now: i64) -> Result<(), String> {
         // Seconds may have a fraction (RFC 7519, NumericDate).
-        let time = |name: &str| claims.get(name).map(|at| at.as_f64().map(|at| at as i64));
-        match time("exp") {
-            Some(Some(end)) if now < end => {}
+        let timestamp_claim =
+            |name: &str| claims.get(name).map(|seconds| seconds.as_f64().map(|seconds| seconds as i64));
+        match timestamp_claim("exp") {
+            Some(Some(expires_at)) if now < expires_at => {}
             Some(Some(_)) => return Err("the token is expired".into()),
             _ => return Err("the token has no valid exp claim".into()),
         }
-        match time("nbf") {
+        match timestamp_claim("nbf") {
             None => Ok(()),
-            Some(Some(begin)) if begin <= now.saturating_add(CLOCK_SKEW_SECONDS) => Ok(()),
+            Some(Some(not_before)) if not_before <= now.saturating_add(CLOCK_SKEW_SECONDS) => Ok(()),
             Some(_) => Err("the token is not valid yet".into()),
         }
     }
 
     fn check_audience(&self, claims: &Value) -> Result<(), String> {
-        let found = texts(claims.get("aud").unwrap_or(&Value::Null), "aud")?;
-        if !found.iter().any(|audience| self.audiences.contains(audience)) {
-            return Err(format!("expected audience in {:?} got {found:?}", self.audiences));
+        let audiences = texts(claims.get("aud").unwrap_or(&Value::Null), "aud")?;
+        if !audiences.iter().any(|audience| self.audiences.contains(audience)) {
+            return Err(format!("expected audience in {:?} got {audiences:?}", self.audiences));
         }
 
         Ok(())
@@ -223,41 +245,43 @@ impl ClaimRules {
 }
 
 /// The value of one user attribute. Null if it is not mapped, or if the groups claim is absent.
-fn source(from: Option<&Source>, claims: &Value, part: &str) -> Result<Value, String> {
-    match from {
+fn source(source: Option<&Source>, claims: &Value, attribute: &str) -> Result<Value, String> {
+    match source {
         None => Ok(Value::Null),
-        Some(Source::Expression(read)) => Ok(read.value(claims)?),
+        Some(Source::Expression(expression)) => Ok(expression.value(claims)?),
         Some(Source::Claim { name, prefix }) => match claims.get(name) {
-            None if part == "groups" => Ok(Value::Null),
-            None => Err(format!("parse {part} claim {name:?}: claim not present")),
+            None if attribute == "groups" => Ok(Value::Null),
+            None => Err(format!("parse {attribute} claim {name:?}: claim not present")),
             Some(Value::String(text)) if text.is_empty() => Ok(Value::String(String::new())),
             Some(Value::String(text)) => Ok(Value::String(format!("{prefix}{text}"))),
-            Some(Value::Array(items)) if part == "groups" => {
+            Some(Value::Array(items)) if attribute == "groups" => {
                 let texts = items.iter().map(|item| Some(json!(format!("{prefix}{}", item.as_str()?))));
                 texts
                     .collect::<Option<_>>()
                     .ok_or_else(|| format!("parse groups claim {name:?}: not a list of strings"))
             }
-            Some(_) => Err(format!("parse {part} claim {name:?}: not a string")),
+            Some(_) => Err(format!("parse {attribute} claim {name:?}: not a string")),
         },
     }
 }
 
 /// Converts a value to a list of strings. Null and the empty string give an empty list.
-fn texts(value: &Value, part: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{part} must be a string or a list of strings");
+fn texts(value: &Value, attribute: &str) -> Result<Vec<String>, String> {
+    let type_error = || format!("{attribute} must be a string or a list of strings");
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),
         Value::String(text) => Ok(vec![text.clone()]),
-        Value::Array(items) => items.iter().map(|item| item.as_str().map(String::from).ok_or_else(wrong)).collect(),
-        _ => Err(wrong()),
+        Value::Array(items) => {
+            items.iter().map(|item| item.as_str().map(String::from).ok_or_else(type_error)).collect()
+        }
+        _ => Err(type_error()),
     }
 }
 
 fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
-    for (read, message) in rules {
-        if read.value(input)? != true {
+    for (expression, message) in rules {
+        if expression.value(input)? != true {
             let reason = if message.is_empty() { "a validation expression evaluated to false" } else { message };
             return Err(reason.to_owned());
         }
@@ -265,7 +289,7 @@ fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
     Ok(())
 }
 
-fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>) {
+fn check_issuer(issuer: &IssuerConfig, path: &str, problems: &mut Vec<FieldError>) {
     let mut check_url = |field: &str, url: &str| {
         let detail = match url.strip_prefix("https://") {
             None => "URL scheme must be https",
@@ -276,7 +300,7 @@ fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>)
             Some(rest) if rest.contains('#') => "URL must not contain a fragment",
             Some(_) => return,
         };
-        problems.push(FieldError::invalid(format!("{at}.{field}"), url, detail));
+        problems.push(FieldError::invalid(format!("{path}.{field}"), url, detail));
     };
 
     if !issuer.url.is_empty() {
@@ -286,22 +310,22 @@ fn check_issuer(issuer: &IssuerConfig, at: &str, problems: &mut Vec<FieldError>)
         check_url("discoveryURL", &issuer.discovery_url);
     }
     if issuer.url.is_empty() {
-        problems.push(FieldError::required(format!("{at}.url"), ""));
+        problems.push(FieldError::required(format!("{path}.url"), ""));
     }
     if !issuer.url.is_empty() && issuer.url.trim_end_matches('/') == issuer.discovery_url.trim_end_matches('/') {
         let detail = "discoveryURL must be different from URL";
-        problems.push(FieldError::invalid(format!("{at}.discoveryURL"), issuer.discovery_url.as_str(), detail));
+        problems.push(FieldError::invalid(format!("{path}.discoveryURL"), issuer.discovery_url.as_str(), detail));
     }
 
     if issuer.audiences.is_empty() || issuer.audiences.iter().any(String::is_empty) {
         problems
-            .push(FieldError::required(format!("{at}.audiences"), "at least one is required, and none may be empty"));
+            .push(FieldError::required(format!("{path}.audiences"), "at least one is required, and none may be empty"));
     }
     let policy = issuer.audience_match_policy.as_str();
     if policy != "MatchAny" && (issuer.audiences.len() > 1 || !policy.is_empty()) {
         let detail =
             "audienceMatchPolicy must be MatchAny for multiple audiences, and MatchAny or empty for a single one";
-        problems.push(FieldError::invalid(format!("{at}.audienceMatchPolicy"), policy, detail));
+        problems.push(FieldError::invalid(format!("{path}.audienceMatchPolicy"), policy, detail));
     }
 }
 

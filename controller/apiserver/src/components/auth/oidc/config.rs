@@ -117,7 +117,7 @@ pub struct UserValidationRule {
 impl OidcOptions {
     /// The equivalent configuration entry. `ca_pem` is the content of the CA file.
     pub fn authenticator(&self, ca_pem: String) -> JwtAuthenticator {
-        let claim =
+        let claim_mapping =
             |claim: &str, prefix: String| Mapping { claim: claim.into(), prefix: Some(prefix), ..Mapping::default() };
         let username_claim = if self.username_claim.is_empty() { "sub" } else { &self.username_claim };
         let prefix = match self.username_prefix.as_str() {
@@ -126,13 +126,13 @@ impl OidcOptions {
             prefix => prefix.to_owned(),
         };
 
-        let required = self.required_claims.iter().map(|pair| {
+        let required_rules = self.required_claims.iter().map(|pair| {
             let (claim, value) = pair.split_once('=').unwrap_or((pair, ""));
             ClaimValidationRule { claim: claim.into(), required_value: value.into(), ..Default::default() }
         });
         let groups = match self.groups_claim.as_str() {
             "" => Mapping::default(),
-            named => claim(named, self.groups_prefix.clone()),
+            groups_claim => claim_mapping(groups_claim, self.groups_prefix.clone()),
         };
 
         JwtAuthenticator {
@@ -142,8 +142,12 @@ impl OidcOptions {
                 audiences: vec![self.client_id.clone()],
                 ..Default::default()
             },
-            claim_validation_rules: required.collect(),
-            claim_mappings: ClaimMappings { username: claim(username_claim, prefix), groups, ..Default::default() },
+            claim_validation_rules: required_rules.collect(),
+            claim_mappings: ClaimMappings {
+                username: claim_mapping(username_claim, prefix),
+                groups,
+                ..Default::default()
+            },
             user_validation_rules: Vec::new(),
         }
     }

@@ -29,7 +29,7 @@ pub struct Issuer {
     pub config: IssuerConfig,
     rules: ClaimRules,
     keys: Arc<Keys>,
-    _reading: Tasks,
+    _refresh_task: Tasks,
 }
 
 #[derive(Debug, Default)]
@@ -49,16 +49,16 @@ struct KeyCache {
 }
 
 impl Issuer {
-    /// Starts fetching the issuer's keys. The keys of `before` remain valid until the first fetch.
-    pub fn start(config: IssuerConfig, rules: ClaimRules, before: Option<&Issuer>) -> Issuer {
+    /// Starts fetching the issuer's keys. The keys of `previous` remain valid until the first fetch.
+    pub fn start(config: IssuerConfig, rules: ClaimRules, previous: Option<&Issuer>) -> Issuer {
         let keys = Arc::new(Keys::default());
-        if let Some(before) = before {
-            let set = before.keys.cache.borrow().set.clone();
+        if let Some(previous) = previous {
+            let set = previous.keys.cache.borrow().set.clone();
             keys.cache.send_modify(|cache| cache.set = set);
         }
         let tasks = Tasks::new(()).about(&config.url);
         tasks.with((config.clone(), keys.clone())).spawn("oidc-keys", |(config, keys)| refresh_keys(config, keys));
-        Issuer { config, rules, keys, _reading: tasks }
+        Issuer { config, rules, keys, _refresh_task: tasks }
     }
 
     /// Verifies a token that names this issuer, and maps it to a user. `now` is in Unix seconds.
@@ -66,23 +66,24 @@ impl Issuer {
     /// # Errors
     /// The reason why the token is rejected.
     pub async fn user(&self, token: &Token<'_>, now: i64) -> Result<UserInfo, String> {
-        let (mut set, seen) = {
+        let (mut key_set, seen_attempts) = {
             let cache = self.keys.cache.borrow();
             (cache.set.clone(), cache.attempts)
         };
 
-        if set.verify(token) == Verdict::UnknownKey {
+        if key_set.verify(token) == Verdict::UnknownKey {
             self.keys.refresh_needed.notify_one();
             let mut cache = self.keys.cache.subscribe();
-            let newer = tokio::time::timeout(WAIT_MAX, cache.wait_for(|cache| cache.attempts > seen)).await;
-            let Ok(Ok(cache)) = newer else { return Err("timed out fetching the issuer's keys".into()) };
+            let refreshed =
+                tokio::time::timeout(WAIT_MAX, cache.wait_for(|cache| cache.attempts > seen_attempts)).await;
+            let Ok(Ok(cache)) = refreshed else { return Err("timed out fetching the issuer's keys".into()) };
             if !cache.problem.is_empty() {
                 return Err(format!("failed to fetch the issuer's keys: {}", cache.problem));
             }
-            set = cache.set.clone();
+            key_set = cache.set.clone();
         }
 
-        match set.verify(token) {
+        match key_set.verify(token) {
             Verdict::Signed => self.rules.user(&token.claims, now),
             Verdict::Forged => Err("failed to verify signature".into()),
             Verdict::UnknownKey => Err("the token is not signed by any of the issuer's keys".into()),
@@ -94,16 +95,16 @@ impl Issuer {
 async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) -> TaskResult {
     let mut backoff = BACKOFF_MIN;
     loop {
-        let started = Instant::now();
-        let read = read(&config).await;
-        let has_failed = read.is_err();
-        tasks::report(read.as_ref().map_err(|error| format!("failed to fetch OIDC issuer keys: {error}")));
+        let started_at = Instant::now();
+        let result = fetch_keys(&config).await;
+        let has_failed = result.is_err();
+        tasks::report(result.as_ref().map_err(|error| format!("failed to fetch OIDC issuer keys: {error}")));
 
         keys.cache.send_modify(|cache| {
             cache.attempts += 1;
-            cache.problem = read.as_ref().err().cloned().unwrap_or_default();
+            cache.problem = result.as_ref().err().cloned().unwrap_or_default();
             // Cached keys stay valid while the issuer is unreachable.
-            cache.set = read.map_or_else(|_| cache.set.clone(), Arc::new);
+            cache.set = result.map_or_else(|_| cache.set.clone(), Arc::new);
         });
         if has_failed {
             tokio::time::sleep(backoff).await;
@@ -111,25 +112,25 @@ async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) -> TaskResult {
         } else {
             backoff = BACKOFF_MIN;
             let _ = tokio::time::timeout(REFRESH, keys.refresh_needed.notified()).await;
-            tokio::time::sleep_until(started + BACKOFF_MIN).await;
+            tokio::time::sleep_until(started_at + BACKOFF_MIN).await;
         }
     }
 }
 
-async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
-    let discovery = match config.discovery_url.as_str() {
+async fn fetch_keys(config: &IssuerConfig) -> Result<KeySet, String> {
+    let discovery_url = match config.discovery_url.as_str() {
         "" => format!("{}/.well-known/openid-configuration", config.url.trim_end_matches('/')),
-        other => other.to_owned(),
+        url => url.to_owned(),
     };
     let ca = config.certificate_authority.as_bytes();
-    let document: Value = skiff_json::from_slice(&download(&discovery, ca).await?)
-        .map_err(|error| format!("{discovery} is not valid JSON: {error}"))?;
+    let document: Value = skiff_json::from_slice(&download(&discovery_url, ca).await?)
+        .map_err(|error| format!("{discovery_url} is not valid JSON: {error}"))?;
 
     let issuer = meta::str_at(&document, &["issuer"]);
     if issuer != config.url {
-        return Err(format!("{discovery} names the issuer {issuer:?}, expected {:?}", config.url));
+        return Err(format!("{discovery_url} names the issuer {issuer:?}, expected {:?}", config.url));
     }
 
-    let keys = meta::str_at(&document, &["jwks_uri"]);
-    KeySet::read(&download(keys, ca).await?).map_err(|reason| format!("{keys}: {reason}"))
+    let jwks_uri = meta::str_at(&document, &["jwks_uri"]);
+    KeySet::read(&download(jwks_uri, ca).await?).map_err(|reason| format!("{jwks_uri}: {reason}"))
 }

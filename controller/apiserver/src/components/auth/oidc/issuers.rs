@@ -67,16 +67,16 @@ impl IssuerSettings {
         let mut problems = Vec::new();
         let mut issuers: Vec<(IssuerConfig, ClaimRules)> = Vec::new();
         for (index, authenticator) in config.jwt.iter().enumerate() {
-            let at = format!("jwt[{index}]");
+            let path = format!("jwt[{index}]");
             let url = authenticator.issuer.url.as_str();
-            if issuers.iter().any(|(known, _)| known.url == url) {
-                problems.push(FieldError::duplicate(format!("{at}.issuer.url"), url));
+            if issuers.iter().any(|(existing, _)| existing.url == url) {
+                problems.push(FieldError::duplicate(format!("{path}.issuer.url"), url));
             }
             if url == cluster_issuer {
                 let detail = "this is the issuer of the cluster's own service accounts";
-                problems.push(FieldError::invalid(format!("{at}.issuer.url"), url, detail));
+                problems.push(FieldError::invalid(format!("{path}.issuer.url"), url, detail));
             }
-            issuers.push((authenticator.issuer.clone(), ClaimRules::read(authenticator, &at, &mut problems)));
+            issuers.push((authenticator.issuer.clone(), ClaimRules::read(authenticator, &path, &mut problems)));
         }
 
         if config.anonymous.as_ref().is_some_and(|anonymous| !anonymous.enabled && !anonymous.conditions.is_empty()) {
@@ -104,20 +104,20 @@ impl Issuers {
         self.0.read().clone()
     }
 
-    fn replace(&self, trusted: IssuerSettings) {
-        let before = self.now();
+    fn replace(&self, settings: IssuerSettings) {
+        let previous = self.now();
         let start = |(config, rules): (IssuerConfig, ClaimRules)| {
-            let unchanged = before.issuers.iter().find(|issuer| issuer.config == config);
+            let unchanged = previous.issuers.iter().find(|issuer| issuer.config == config);
             Issuer::start(config, rules, unchanged)
         };
-        let issuers = trusted.issuers.into_iter().map(start).collect();
-        let anonymous = trusted.anonymous;
+        let issuers = settings.issuers.into_iter().map(start).collect();
+        let anonymous = settings.anonymous;
         *self.0.write() = Arc::new(ActiveIssuers { issuers, anonymous });
     }
 
     /// Activates the issuers, and watches the configuration file for changes.
-    pub fn activate(&self, config: &Config, options: &AuthenticationOptions, trusted: IssuerSettings, tasks: &Tasks) {
-        self.replace(trusted);
+    pub fn activate(&self, config: &Config, options: &AuthenticationOptions, settings: IssuerSettings, tasks: &Tasks) {
+        self.replace(settings);
         if let Some(path) = options.configuration.clone() {
             let tasks = tasks.with((self.clone(), config.tokens.issuer().to_owned()));
             tasks.spawn("authentication-config", move |(issuers, cluster_issuer)| {
@@ -132,19 +132,20 @@ impl Issuers {
     /// Whether a request without credentials is accepted as anonymous.
     pub fn allows_anonymous(&self, path: &str) -> bool {
         self.now().anonymous.as_ref().is_none_or(|anonymous| {
-            let is_open = anonymous.conditions.is_empty() || anonymous.conditions.iter().any(|open| open.path == path);
-            anonymous.enabled && is_open
+            let is_path_allowed =
+                anonymous.conditions.is_empty() || anonymous.conditions.iter().any(|condition| condition.path == path);
+            anonymous.enabled && is_path_allowed
         })
     }
 
     /// Authenticates a token. Returns `None` if it is not from a trusted issuer. `now` is in Unix seconds.
     pub async fn user(&self, token: &str, now: i64) -> Option<Result<UserInfo, String>> {
-        let trusted = self.now();
-        if trusted.issuers.is_empty() {
+        let active = self.now();
+        if active.issuers.is_empty() {
             return None;
         }
         let token = Token::read(token)?;
-        let issuer = trusted.issuers.iter().find(|issuer| issuer.config.url == token.issuer())?;
+        let issuer = active.issuers.iter().find(|issuer| issuer.config.url == token.issuer())?;
         Some(issuer.user(&token, now).await)
     }
 }

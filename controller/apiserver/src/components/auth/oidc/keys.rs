@@ -26,9 +26,9 @@ impl<'t> Token<'t> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
 
-        let json = |part: &str| skiff_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
-        let header = json(header)?;
-        let claims = json(payload)?;
+        let decode_json = |part: &str| skiff_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
+        let header = decode_json(header)?;
+        let claims = decode_json(payload)?;
 
         // No critical header extensions are supported (RFC 7515, 4.1.11).
         if header.get("crit").is_some() {
@@ -155,12 +155,12 @@ impl KeySet {
             return Verdict::Forged;
         }
 
-        let mut named = self.0.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
-        if named.peek().is_none() {
+        let mut candidates = self.0.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
+        if candidates.peek().is_none() {
             return Verdict::UnknownKey;
         }
 
-        match named.any(|key| key.has_signed(token)) {
+        match candidates.any(|key| key.has_signed(token)) {
             true => Verdict::Signed,
             // A token without a key ID may be signed by a newer key.
             false if token.key_id.is_empty() => Verdict::UnknownKey,

@@ -15,13 +15,13 @@ use skiff_json::{Map, Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-const BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Longer reviews are not cached, because the requester controls their length.
 const CACHEABLE_BYTES_MAX: usize = 10_000;
 /// Upstream's defaults.
 const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
 const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
-const SECONDS_MAX: u64 = 30;
+const TIMEOUT_SECONDS_MAX: u64 = 30;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -61,7 +61,7 @@ struct MatchCondition {
 pub struct AccessWebhook {
     name: String,
     endpoint: ReloadingEndpoint,
-    seconds_max: u64,
+    timeout_secs: u64,
     is_beta: bool,
     /// Whether a failed call is a denial (`failurePolicy: Deny`).
     denies_on_failure: bool,
@@ -72,9 +72,9 @@ pub struct AccessWebhook {
 }
 
 /// A field's duration.
-fn duration(at: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
+fn duration(path: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
     skiff_types::duration::parse(text).unwrap_or_else(|error| {
-        problems.push(FieldError::invalid(at, text, error.to_string()));
+        problems.push(FieldError::invalid(path, text, error.to_string()));
         Duration::ZERO
     })
 }
@@ -88,7 +88,7 @@ impl AccessWebhook {
         Ok(AccessWebhook {
             name: "webhook".into(),
             endpoint: ReloadingEndpoint::load(path)?,
-            seconds_max: SECONDS_MAX,
+            timeout_secs: TIMEOUT_SECONDS_MAX,
             is_beta: false,
             denies_on_failure: false,
             allow_ttl: AUTHORIZED_TTL,
@@ -98,25 +98,30 @@ impl AccessWebhook {
         })
     }
 
-    /// Compiles the configuration at field path `at`, adding errors to `problems`.
-    pub fn read(name: &str, from: &WebhookConfig, at: &str, problems: &mut Vec<FieldError>) -> Option<AccessWebhook> {
-        let field = |name: &str| format!("{at}.{name}");
-        let mut one_of = |name: &str, value: &str, known: &[&str]| {
-            if !known.contains(&value) {
-                problems.push(FieldError::not_supported(field(name), value, known));
+    /// Compiles the configuration at field path `config_path`, adding errors to `problems`.
+    pub fn read(
+        name: &str,
+        config: &WebhookConfig,
+        config_path: &str,
+        problems: &mut Vec<FieldError>,
+    ) -> Option<AccessWebhook> {
+        let field = |name: &str| format!("{config_path}.{name}");
+        let mut check_enum = |name: &str, value: &str, supported: &[&str]| {
+            if !supported.contains(&value) {
+                problems.push(FieldError::not_supported(field(name), value, supported));
             }
         };
-        one_of("subjectAccessReviewVersion", &from.subject_access_review_version, &["v1", "v1beta1"]);
-        one_of("failurePolicy", &from.failure_policy, &["NoOpinion", "Deny"]);
-        one_of("connectionInfo.type", &from.connection_info.kind, &["KubeConfigFile"]);
-        if !from.match_conditions.is_empty() {
-            let version = &from.match_condition_subject_access_review_version;
-            one_of("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
+        check_enum("subjectAccessReviewVersion", &config.subject_access_review_version, &["v1", "v1beta1"]);
+        check_enum("failurePolicy", &config.failure_policy, &["NoOpinion", "Deny"]);
+        check_enum("connectionInfo.type", &config.connection_info.kind, &["KubeConfigFile"]);
+        if !config.match_conditions.is_empty() {
+            let version = &config.match_condition_subject_access_review_version;
+            check_enum("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
         }
 
-        let timeout = duration(&field("timeout"), &from.timeout, problems);
-        if timeout.is_zero() || timeout > Duration::from_secs(SECONDS_MAX) {
-            problems.push(FieldError::invalid(field("timeout"), from.timeout.as_str(), "must be > 0s and <= 30s"));
+        let timeout = duration(&field("timeout"), &config.timeout, problems);
+        if timeout.is_zero() || timeout > Duration::from_secs(TIMEOUT_SECONDS_MAX) {
+            problems.push(FieldError::invalid(field("timeout"), config.timeout.as_str(), "must be > 0s and <= 30s"));
         }
         let mut cache_ttl =
             |name: &str, ttl: &Option<String>, is_cached: Option<bool>, default: Duration| match is_cached {
@@ -124,22 +129,26 @@ impl AccessWebhook {
                 _ => ttl.as_ref().map_or(default, |ttl| duration(&field(name), ttl, problems)),
             };
         let allow_ttl =
-            cache_ttl("authorizedTTL", &from.authorized_ttl, from.cache_authorized_requests, AUTHORIZED_TTL);
-        let deny_ttl =
-            cache_ttl("unauthorizedTTL", &from.unauthorized_ttl, from.cache_unauthorized_requests, UNAUTHORIZED_TTL);
+            cache_ttl("authorizedTTL", &config.authorized_ttl, config.cache_authorized_requests, AUTHORIZED_TTL);
+        let deny_ttl = cache_ttl(
+            "unauthorizedTTL",
+            &config.unauthorized_ttl,
+            config.cache_unauthorized_requests,
+            UNAUTHORIZED_TTL,
+        );
 
         let mut conditions = Vec::new();
-        for (index, MatchCondition { expression }) in from.match_conditions.iter().enumerate() {
+        for (index, MatchCondition { expression }) in config.match_conditions.iter().enumerate() {
             match Expression::compile(expression, ExpressionInput::Access, ResultType::Bool) {
-                Ok(read) => conditions.push(read),
+                Ok(condition) => conditions.push(condition),
                 Err(error) => {
-                    let at = field(&format!("matchConditions[{index}].expression"));
-                    problems.push(FieldError::invalid(at, expression.as_str(), error));
+                    let expression_path = field(&format!("matchConditions[{index}].expression"));
+                    problems.push(FieldError::invalid(expression_path, expression.as_str(), error));
                 }
             }
         }
 
-        let path = &from.connection_info.kube_config_file;
+        let path = &config.connection_info.kube_config_file;
         let endpoint = ReloadingEndpoint::load(Path::new(path)).map_err(|error| {
             problems.push(FieldError::invalid(
                 field("connectionInfo.kubeConfigFile"),
@@ -151,9 +160,9 @@ impl AccessWebhook {
         Some(AccessWebhook {
             name: name.to_owned(),
             endpoint: endpoint.ok()?,
-            seconds_max: timeout.as_secs_f64().ceil() as u64,
-            is_beta: from.subject_access_review_version == "v1beta1",
-            denies_on_failure: from.failure_policy == "Deny",
+            timeout_secs: timeout.as_secs_f64().ceil() as u64,
+            is_beta: config.subject_access_review_version == "v1beta1",
+            denies_on_failure: config.failure_policy == "Deny",
             allow_ttl,
             deny_ttl,
             conditions,
@@ -166,24 +175,24 @@ impl AccessWebhook {
         match self.matches(&spec) {
             Ok(true) => {}
             Ok(false) => return Decision::NoOpinion(String::new()),
-            Err(error) => return self.failed(&error),
+            Err(error) => return self.decision_on_failure(&error),
         }
 
-        let request = spec.to_string();
-        if let Some(response) = self.cache.get(&request) {
-            return response;
+        let cache_key = spec.to_string();
+        if let Some(decision) = self.cache.get(&cache_key) {
+            return decision;
         }
 
         match self.call(dialer, spec).await {
             Ok(decision) => {
                 let is_allowed = matches!(decision, Decision::Allow(_));
-                if request.len() <= CACHEABLE_BYTES_MAX {
+                if cache_key.len() <= CACHEABLE_BYTES_MAX {
                     let ttl = if is_allowed { self.allow_ttl } else { self.deny_ttl };
-                    self.cache.put(&request, decision.clone(), ttl);
+                    self.cache.put(&cache_key, decision.clone(), ttl);
                 }
                 decision
             }
-            Err(error) => self.failed(&error),
+            Err(error) => self.decision_on_failure(&error),
         }
     }
 
@@ -193,15 +202,15 @@ impl AccessWebhook {
             return Ok(true);
         }
         let spec = with_empty_fields(spec.clone());
-        let found: Vec<Result<Value, String>> =
-            self.conditions.iter().map(|read| read.value(&spec).map_err(String::from)).collect();
-        if found.iter().flatten().any(|holds| *holds != true) {
+        let results: Vec<Result<Value, String>> =
+            self.conditions.iter().map(|condition| condition.value(&spec).map_err(String::from)).collect();
+        if results.iter().flatten().any(|result| *result != true) {
             return Ok(false);
         }
-        found.into_iter().collect::<Result<Vec<_>, _>>().map(|_| true)
+        results.into_iter().collect::<Result<Vec<_>, _>>().map(|_| true)
     }
 
-    fn failed(&self, reason: &str) -> Decision {
+    fn decision_on_failure(&self, reason: &str) -> Decision {
         tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, why = %reason, "authorization webhook call failed");
         if self.denies_on_failure {
             Decision::Deny(format!("the call to authorizer {} failed", self.name))
@@ -222,7 +231,8 @@ impl AccessWebhook {
 
         let review = json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec});
         let body = review.to_string().into();
-        let request = WebhookRequest { body, timeout_seconds: self.seconds_max, response_bytes_max: BYTES_MAX };
+        let request =
+            WebhookRequest { body, timeout_seconds: self.timeout_secs, response_bytes_max: RESPONSE_BYTES_MAX };
         let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.reason)?;
 
         let review: Value =
@@ -251,8 +261,8 @@ fn with_empty_fields(mut spec: Value) -> Value {
     fill(&mut spec, &["groups"], &json!([]));
     fill(&mut spec, &["extra"], &json!({}));
     if let Some(resource) = spec.get_mut("resourceAttributes") {
-        let texts = ["namespace", "verb", "group", "version", "resource", "subresource", "name"];
-        fill(resource, &texts, &json!(""));
+        let string_fields = ["namespace", "verb", "group", "version", "resource", "subresource", "name"];
+        fill(resource, &string_fields, &json!(""));
     }
 
     spec
@@ -260,7 +270,7 @@ fn with_empty_fields(mut spec: Value) -> Value {
 
 /// Builds the spec of a SubjectAccessReview, omitting empty fields.
 fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
-    let texts = |fields: &[(&str, &str)]| -> Map {
+    let non_empty_fields = |fields: &[(&str, &str)]| -> Map {
         let present = fields.iter().filter(|(_, text)| !text.is_empty());
         present.map(|(name, text)| (name.to_string(), json!(text))).collect()
     };
@@ -268,11 +278,11 @@ fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
     let mut spec = Map::new();
     match &attributes.path {
         Some(path) => {
-            let non_resource = texts(&[("path", path), ("verb", &attributes.verb)]);
+            let non_resource = non_empty_fields(&[("path", path), ("verb", &attributes.verb)]);
             spec.insert("nonResourceAttributes".into(), non_resource.into());
         }
         None => {
-            let resource = texts(&[
+            let resource = non_empty_fields(&[
                 ("namespace", &attributes.namespace),
                 ("verb", &attributes.verb),
                 ("group", &attributes.group),
@@ -285,7 +295,7 @@ fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
         }
     }
 
-    spec.extend(texts(&[("user", &user.name), ("uid", &user.uid)]));
+    spec.extend(non_empty_fields(&[("user", &user.name), ("uid", &user.uid)]));
     if !user.groups.is_empty() {
         spec.insert("groups".into(), json!(user.groups));
     }

@@ -57,7 +57,7 @@ impl Authorizers {
     /// # Errors
     /// The configuration is invalid. The error names the file, the field and the reason.
     pub fn load(options: &AuthorizerOptions, tasks: &Tasks) -> anyhow::Result<Authorizers> {
-        let ordered: AuthorizerChain = match (&options.configuration, &options.webhook) {
+        let chain: AuthorizerChain = match (&options.configuration, &options.webhook) {
             (Some(_), Some(_)) => {
                 anyhow::bail!(
                     "--authorization-config and --authorization-webhook-config-file are mutually exclusive; add the webhook to the configuration"
@@ -71,12 +71,12 @@ impl Authorizers {
             }
         };
 
-        let authorizers = Authorizers(Arc::new(RwLock::new(ordered)));
+        let authorizers = Authorizers(Arc::new(RwLock::new(chain)));
         if let Some(path) = options.configuration.clone() {
             tasks.with(authorizers.clone()).spawn("authorization-config", move |shared| {
                 config_file::watch_file(path.clone(), move |text| {
-                    let ordered = parse(text)?;
-                    *shared.0.write() = ordered;
+                    let chain = parse(text)?;
+                    *shared.0.write() = chain;
                     Ok(())
                 })
             });
@@ -92,43 +92,47 @@ impl Authorizers {
 fn parse(text: &str) -> Result<AuthorizerChain, String> {
     let config: AuthorizationConfiguration = config_file::parse(text, "AuthorizationConfiguration", &VERSIONS)?;
     let mut problems = Vec::new();
-    let mut ordered = Vec::new();
+    let mut chain = Vec::new();
     if config.authorizers.is_empty() {
         problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
     }
 
     let mut names: Vec<&str> = Vec::new();
     for (index, authorizer) in config.authorizers.iter().enumerate() {
-        let at = |field: &str| format!("authorizers[{index}].{field}");
+        let field_path = |field: &str| format!("authorizers[{index}].{field}");
         if authorizer.name.is_empty() || names.contains(&authorizer.name.as_str()) {
             problems.push(FieldError::invalid(
-                at("name"),
+                field_path("name"),
                 authorizer.name.as_str(),
                 "every authorizer needs a unique name",
             ));
         }
         names.push(&authorizer.name);
 
-        let is_duplicate = |kind: &str| config.authorizers[..index].iter().any(|before| before.kind == kind);
+        let is_duplicate = |kind: &str| config.authorizers[..index].iter().any(|earlier| earlier.kind == kind);
         match (authorizer.kind.as_str(), &authorizer.webhook) {
             ("Webhook", Some(webhook)) => {
-                let read = AccessWebhook::read(&authorizer.name, webhook, &at("webhook"), &mut problems);
-                ordered.extend(read.map(|read| Authorizer::Webhook(Box::new(read))));
+                let webhook = AccessWebhook::read(&authorizer.name, webhook, &field_path("webhook"), &mut problems);
+                chain.extend(webhook.map(|webhook| Authorizer::Webhook(Box::new(webhook))));
             }
-            ("Webhook", None) => problems.push(FieldError::required(at("webhook"), "required when type=Webhook")),
+            ("Webhook", None) => {
+                problems.push(FieldError::required(field_path("webhook"), "required when type=Webhook"))
+            }
             (_, Some(_)) => {
-                problems.push(FieldError::forbidden(at("webhook"), "may only be specified when type=Webhook"))
+                problems.push(FieldError::forbidden(field_path("webhook"), "may only be specified when type=Webhook"))
             }
             (kind @ ("Node" | "RBAC"), None) if is_duplicate(kind) => {
-                problems.push(FieldError::duplicate(at("type"), kind))
+                problems.push(FieldError::duplicate(field_path("type"), kind))
             }
-            ("Node", None) => ordered.push(Authorizer::Node),
-            ("RBAC", None) => ordered.push(Authorizer::Rbac),
-            (other, None) => problems.push(FieldError::not_supported(at("type"), other, &["Node", "RBAC", "Webhook"])),
+            ("Node", None) => chain.push(Authorizer::Node),
+            ("RBAC", None) => chain.push(Authorizer::Rbac),
+            (other, None) => {
+                problems.push(FieldError::not_supported(field_path("type"), other, &["Node", "RBAC", "Webhook"]))
+            }
         }
     }
 
-    config_file::fail_on_problems(&problems).map(|()| ordered.into())
+    config_file::fail_on_problems(&problems).map(|()| chain.into())
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ impl<T: Clone> TtlCache<T> {
     pub fn get(&self, request: &str) -> Option<T> {
         let key: Key = Sha256::digest(request).into();
         let entries = self.0.lock();
-        entries.get(&key).filter(|(_, until)| *until > Instant::now()).map(|(response, _)| response.clone())
+        entries.get(&key).filter(|(_, expires_at)| *expires_at > Instant::now()).map(|(response, _)| response.clone())
     }
 
     pub fn put(&self, request: &str, response: T, ttl: Duration) {
@@ -36,7 +36,7 @@ impl<T: Clone> TtlCache<T> {
         let now = Instant::now();
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
-            entries.retain(|_, (_, until)| *until > now);
+            entries.retain(|_, (_, expires_at)| *expires_at > now);
         }
         // The cache is full of live entries, probably from a flood, so clear it.
         if entries.len() >= ENTRIES_MAX {

@@ -12,8 +12,8 @@ use skiff_types::meta;
 use std::time::Duration;
 
 const VERSION: &str = "authentication.k8s.io/v1";
-const SECONDS_MAX: u64 = 10;
-const BYTES_MAX: usize = 1 << 20;
+const TIMEOUT_SECONDS: u64 = 10;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct TokenWebhook {
@@ -46,12 +46,12 @@ impl TokenWebhook {
         let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "metadata": {}, "spec": {"token": token, "audiences": audiences}});
         let request = WebhookRequest {
             body: review.to_string().into(),
-            timeout_seconds: SECONDS_MAX,
-            response_bytes_max: BYTES_MAX,
+            timeout_seconds: TIMEOUT_SECONDS,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
         let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.reason);
 
-        match response.and_then(|response| read(&response, audiences)) {
+        match response.and_then(|response| parse_review(&response, audiences)) {
             Ok(identity) => {
                 self.cache.put(token, identity.clone(), self.ttl);
                 identity
@@ -64,7 +64,7 @@ impl TokenWebhook {
     }
 }
 
-fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, String> {
+fn parse_review(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, String> {
     let review: Value =
         skiff_json::from_slice(response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
     webhook::check_review(&review, VERSION, "TokenReview")?;
@@ -105,7 +105,7 @@ mod tests {
     fn parses_token_review_response() {
         let check = |status: Value, expect: Option<(&str, &str)>| {
             let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "status": status});
-            let found = read(review.to_string().as_bytes(), &["ours".into()]).unwrap();
+            let found = parse_review(review.to_string().as_bytes(), &["ours".into()]).unwrap();
             let found = found.map(|(user, audiences)| (user.name, audiences.join(" ")));
             assert_eq!(found, expect.map(|(name, of)| (name.to_owned(), of.to_owned())), "{status}");
         };
@@ -113,7 +113,7 @@ mod tests {
         check(json!({"authenticated": true, "user": {"username": "ann"}, "audiences": ["x"]}), Some(("ann", "x")));
         check(json!({"authenticated": true, "user": {}}), None);
         check(json!({"user": {"username": "ann"}}), None);
-        assert!(read(b"{}", &[]).is_err());
-        assert!(read(b"", &[]).is_err());
+        assert!(parse_review(b"{}", &[]).is_err());
+        assert!(parse_review(b"", &[]).is_err());
     }
 }

@@ -66,8 +66,8 @@ pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     let mut raw = &[][..];
     for item in Wire(envelope) {
         match item? {
-            (1, Scalar::Bytes(types)) => {
-                for item in Wire(types) {
+            (1, Scalar::Bytes(type_meta)) => {
+                for item in Wire(type_meta) {
                     match item? {
                         (1, Scalar::Bytes(text)) => api_version = String::from_utf8_lossy(text).into_owned(),
                         (2, Scalar::Bytes(text)) => kind = String::from_utf8_lossy(text).into_owned(),
@@ -81,18 +81,18 @@ pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     }
 
     // Options of requests are written in the version of the group that they are for.
-    let found = table::of_kind(&api_version, &kind).or_else(|| table::common(&kind));
-    let Some(found) = found else { return Err(DecodeError::Unknown(format!("{kind} ({api_version})"))) };
+    let descriptor = table::of_kind(&api_version, &kind).or_else(|| table::common(&kind));
+    let Some(descriptor) = descriptor else { return Err(DecodeError::Unknown(format!("{kind} ({api_version})"))) };
 
     let mut object = Map::new();
     object.insert("kind".into(), json!(kind));
     object.insert("apiVersion".into(), json!(api_version));
     let entries = Cell::new(ENTRIES_MIN + raw.len() * memory_budget::PARSED_SIZE_FACTOR / size_of::<Value>());
-    message(found, raw, &mut object, DecodeBudget { depth: 0, entries: &entries })?;
+    message(descriptor, raw, &mut object, DecodeBudget { depth: 0, entries: &entries })?;
     Ok(Value::Object(object))
 }
 
-fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudget<'_>) -> Result<(), DecodeError> {
+fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, budget: DecodeBudget<'_>) -> Result<(), DecodeError> {
     for item in Wire(bytes) {
         let (number, scalar) = item?;
         // Fields that are newer than the table are dropped, like unknown fields.
@@ -101,12 +101,12 @@ fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudg
         match field.shape {
             Shape::Inline => match (field.field_type, scalar) {
                 (Type::Message(inner), Scalar::Bytes(bytes)) => {
-                    message(table::message(inner), bytes, out, limits.deeper()?)?
+                    message(table::message(inner), bytes, out, budget.deeper()?)?
                 }
                 _ => return Err(DecodeError::Mismatch(field.name.into(), "a message")),
             },
             Shape::One => {
-                let value = single(field, scalar, limits)?;
+                let value = decode_value(field, scalar, budget)?;
                 if field.zero != Zero::Absence || !is_zero(&value, field.field_type) {
                     out.insert(field.name.into(), value);
                 }
@@ -119,13 +119,13 @@ fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudg
                     (Type::Int | Type::Bool, Scalar::Bytes(mut packed)) => {
                         while !packed.is_empty() {
                             let number = varint(&mut packed)?;
-                            limits.entry()?;
-                            list.push(single(field, Scalar::Number(number), limits)?);
+                            budget.entry()?;
+                            list.push(decode_value(field, Scalar::Number(number), budget)?);
                         }
                     }
                     (_, scalar) => {
-                        limits.entry()?;
-                        list.push(single(field, scalar, limits)?);
+                        budget.entry()?;
+                        list.push(decode_value(field, scalar, budget)?);
                     }
                 }
             }
@@ -133,7 +133,7 @@ fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudg
                 let Scalar::Bytes(entry) = scalar else {
                     return Err(DecodeError::Mismatch(field.name.into(), "a map"));
                 };
-                let (key, value) = map_entry(field, entry, limits)?;
+                let (key, value) = map_entry(field, entry, budget)?;
                 if let Value::Object(map) = out.entry(field.name).or_insert_with(|| json!({})) {
                     map.insert(key, value);
                 }
@@ -143,13 +143,13 @@ fn message(descriptor: &Message, bytes: &[u8], out: &mut Map, limits: DecodeBudg
     Ok(())
 }
 
-fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(String, Value), DecodeError> {
+fn map_entry(field: &Field, entry: &[u8], budget: DecodeBudget<'_>) -> Result<(String, Value), DecodeError> {
     let mut key = String::new();
     let mut value = None;
     for item in Wire(entry) {
         match item? {
             (1, Scalar::Bytes(text)) => key = String::from_utf8_lossy(text).into_owned(),
-            (2, scalar) => value = Some(single(field, scalar, limits)?),
+            (2, scalar) => value = Some(decode_value(field, scalar, budget)?),
             _ => {}
         }
     }
@@ -158,9 +158,9 @@ fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(S
         Some(value) => value,
         // An absent value is the zero of its type.
         None if matches!(field.field_type, Type::Int | Type::Bool | Type::Double) => {
-            single(field, Scalar::Number(0), limits)?
+            decode_value(field, Scalar::Number(0), budget)?
         }
-        None => single(field, Scalar::Bytes(&[]), limits)?,
+        None => decode_value(field, Scalar::Bytes(&[]), budget)?,
     };
 
     Ok((key, value))
@@ -171,12 +171,12 @@ fn is_zero(value: &Value, field_type: Type) -> bool {
     match value {
         Value::String(text) => text.is_empty() && !matches!(field_type, Type::Time { .. }),
         Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::Bool(on) => !on,
+        Value::Bool(is_true) => !is_true,
         _ => false,
     }
 }
 
-fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result<Value, DecodeError> {
+fn decode_value(field: &Field, scalar: Scalar<'_>, budget: DecodeBudget<'_>) -> Result<Value, DecodeError> {
     let mismatch = |expected| DecodeError::Mismatch(field.name.into(), expected);
     Ok(match (field.field_type, scalar) {
         (Type::String, Scalar::Bytes(bytes)) => json!(String::from_utf8_lossy(bytes)),
@@ -201,7 +201,7 @@ fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result
         }
         (Type::Strings, Scalar::Bytes(bytes)) => {
             let texts = Wire(bytes).filter_map(|item| match item {
-                Ok((1, Scalar::Bytes(text))) => Some(limits.entry().map(|()| json!(String::from_utf8_lossy(text)))),
+                Ok((1, Scalar::Bytes(text))) => Some(budget.entry().map(|()| json!(String::from_utf8_lossy(text)))),
                 Ok(_) => None,
                 Err(problem) => Some(Err(problem)),
             });
@@ -209,12 +209,12 @@ fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result
         }
         (Type::Message(index), Scalar::Bytes(bytes)) => {
             let mut inner = Map::new();
-            message(table::message(index), bytes, &mut inner, limits.deeper()?)?;
+            message(table::message(index), bytes, &mut inner, budget.deeper()?)?;
             Value::Object(inner)
         }
         (Type::Choice(index), Scalar::Bytes(bytes)) => {
             let mut inner = Map::new();
-            message(table::message(index), bytes, &mut inner, limits.deeper()?)?;
+            message(table::message(index), bytes, &mut inner, budget.deeper()?)?;
             let chosen = ["schema", "list", "allows"].iter().find_map(|name| inner.shift_remove(*name));
             chosen.unwrap_or(Value::Bool(false))
         }
@@ -225,8 +225,8 @@ fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result
 
 fn first_bytes(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     for item in Wire(bytes) {
-        if let (1, Scalar::Bytes(found)) = item? {
-            return Ok(found);
+        if let (1, Scalar::Bytes(value)) = item? {
+            return Ok(value);
         }
     }
     Ok(&[])

@@ -99,18 +99,18 @@ fn wrap_in_envelope(
     size: usize,
     write: impl FnOnce(&mut Writer) -> Result<(), skiff_json::Error>,
 ) -> Result<Bytes, Status> {
-    let mut types = Writer::default();
-    types.bytes(1, api_version.as_bytes());
-    types.bytes(2, kind.as_bytes());
+    let mut type_meta = Writer::default();
+    type_meta.bytes(1, api_version.as_bytes());
+    type_meta.bytes(2, kind.as_bytes());
 
-    let head = |len: usize| {
-        let types = &types.out;
+    let build_header = |len: usize| {
+        let type_meta = &type_meta.out;
         let raw = FieldHeader::of(2, len);
-        [MAGIC, FieldHeader::of(1, types.len()).as_slice(), types, raw.as_slice()].concat()
+        [MAGIC, FieldHeader::of(1, type_meta.len()).as_slice(), type_meta, raw.as_slice()].concat()
     };
 
     // The header's size depends on the object's length, so reserve space and fill it in afterwards.
-    let reserved = head(usize::MAX).len();
+    let reserved = build_header(usize::MAX).len();
     let mut writer = Writer::default();
     writer.out.reserve(reserved + size + ENVELOPE_TRAILER.len());
     writer.out.resize(reserved, 0);
@@ -119,9 +119,9 @@ fn wrap_in_envelope(
     })?;
 
     let mut out = writer.out;
-    let head = head(out.len() - reserved);
-    let begin = reserved - head.len();
-    out[begin..reserved].copy_from_slice(&head);
+    let header = build_header(out.len() - reserved);
+    let start = reserved - header.len();
+    out[start..reserved].copy_from_slice(&header);
     out.extend_from_slice(ENVELOPE_TRAILER);
-    Ok(Bytes::from(out).slice(begin..))
+    Ok(Bytes::from(out).slice(start..))
 }

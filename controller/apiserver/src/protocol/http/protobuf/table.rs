@@ -75,7 +75,7 @@ pub struct Message {
 
 impl Message {
     pub fn numbered(&self, number: u64) -> Option<&Field> {
-        self.fields.binary_search_by_key(&number, |field| field.number).ok().map(|at| &self.fields[at])
+        self.fields.binary_search_by_key(&number, |field| field.number).ok().map(|index| &self.fields[index])
     }
 
     /// The field with this JSON name, including fields of inlined messages.
@@ -134,7 +134,7 @@ fn load() -> Tables {
 /// Adds a list message for each kind. They all have the same layout.
 fn add_lists(tables: &mut Tables) {
     let common = |name: &str| tables.index.get(&format!("{COMMON}:{name}")).copied();
-    let (Some(list), Some(metadata)) = (common("ListMeta"), common("ObjectMeta")) else { return };
+    let (Some(list_meta), Some(metadata)) = (common("ListMeta"), common("ObjectMeta")) else { return };
 
     // The table is still being built, so lookups by name are not allowed here.
     let is_object = |index: usize| {
@@ -150,7 +150,7 @@ fn add_lists(tables: &mut Tables) {
     for (name, item) in kinds {
         let field = |number, name, shape, field_type| Field { number, name, shape, field_type, zero: Zero::Absence };
         let fields = vec![
-            field(1, "metadata", Shape::One, Type::Message(list)),
+            field(1, "metadata", Shape::One, Type::Message(list_meta)),
             field(2, "items", Shape::List, Type::Message(item)),
         ];
         tables.index.insert(name, tables.messages.len());
@@ -203,9 +203,9 @@ fn type_named(section: &str, name: &str, index: &HashMap<String, usize>) -> Opti
         "strings" => Type::Strings,
         message => {
             let name = message.trim_start_matches('?');
-            let full = if name.contains(':') { name.to_string() } else { format!("{section}:{name}") };
-            let found = *index.get(&full)?;
-            if name == message { Type::Message(found) } else { Type::Choice(found) }
+            let qualified_name = if name.contains(':') { name.to_string() } else { format!("{section}:{name}") };
+            let message_index = *index.get(&qualified_name)?;
+            if name == message { Type::Message(message_index) } else { Type::Choice(message_index) }
         }
     })
 }

@@ -66,15 +66,15 @@ pub enum FrameError {
 }
 
 pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
-    let first = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+    let first_word = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let is_final = bytes[4] & FLAG_FIN != 0;
     let len = u32::from_be_bytes([0, bytes[5], bytes[6], bytes[7]]) as usize;
 
-    if first & CONTROL == 0 {
-        return Ok(Head::Data { stream: first, fin: is_final, len });
+    if first_word & CONTROL == 0 {
+        return Ok(Head::Data { stream: first_word, fin: is_final, len });
     }
 
-    let version = (first >> 16) as u16 & 0x7fff;
+    let version = (first_word >> 16) as u16 & 0x7fff;
     if version != VERSION {
         return Err(FrameError::Version(version));
     }
@@ -82,29 +82,30 @@ pub fn head(bytes: &[u8; HEAD_BYTES]) -> Result<Head, FrameError> {
         return Err(FrameError::TooLarge(len));
     }
 
-    Ok(Head::Control { kind: first as u16, fin: is_final, len })
+    Ok(Head::Control { kind: first_word as u16, fin: is_final, len })
 }
 
 /// Reads the rest of a control frame.
 pub fn control(kind: u16, fin: bool, body: &[u8], inflater: &mut Inflater) -> Result<Frame, FrameError> {
-    let number = |at: usize| {
-        let bytes = body.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).ok_or(FrameError::Truncated(kind))?;
+    let read_u32 = |offset: usize| {
+        let bytes =
+            body.get(offset..offset + 4).and_then(|bytes| bytes.try_into().ok()).ok_or(FrameError::Truncated(kind))?;
         Ok::<u32, FrameError>(u32::from_be_bytes(bytes))
     };
-    let mut block = |at: usize| {
-        let bytes = body.get(at..).ok_or(FrameError::Truncated(kind))?;
+    let mut read_headers = |offset: usize| {
+        let bytes = body.get(offset..).ok_or(FrameError::Truncated(kind))?;
         Ok::<Headers, FrameError>(inflater.read(bytes)?)
     };
 
     Ok(match kind {
-        1 => Frame::SynStream { stream: number(0)? & STREAM_ID, fin, headers: block(10)? },
-        2 => Frame::SynReply { stream: number(0)? & STREAM_ID, headers: block(4)? },
-        3 => Frame::Reset { stream: number(0)? & STREAM_ID, status: number(4)? },
-        6 => Frame::Ping { id: number(0)? },
-        7 => Frame::GoAway { last: number(0)? & STREAM_ID },
+        1 => Frame::SynStream { stream: read_u32(0)? & STREAM_ID, fin, headers: read_headers(10)? },
+        2 => Frame::SynReply { stream: read_u32(0)? & STREAM_ID, headers: read_headers(4)? },
+        3 => Frame::Reset { stream: read_u32(0)? & STREAM_ID, status: read_u32(4)? },
+        6 => Frame::Ping { id: read_u32(0)? },
+        7 => Frame::GoAway { last: read_u32(0)? & STREAM_ID },
         // HEADERS frames are unused, but must be decompressed because the zlib state is shared.
         8 => {
-            block(4)?;
+            read_headers(4)?;
             Frame::Other
         }
         _ => Frame::Other,

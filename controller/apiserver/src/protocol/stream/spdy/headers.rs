@@ -35,8 +35,8 @@ impl Inflater {
         let mut block = Vec::new();
         let mut chunk = [0u8; 4096];
         loop {
-            let read = self.stream.total_in();
-            let written = self.stream.total_out();
+            let total_in = self.stream.total_in();
+            let total_out = self.stream.total_out();
             match self.stream.decompress(input, &mut chunk, FlushDecompress::Sync) {
                 Err(error) if error.needs_dictionary().is_some() => {
                     self.stream
@@ -47,9 +47,9 @@ impl Inflater {
                 Ok(_) => {}
             }
 
-            let read = (self.stream.total_in() - read) as usize;
-            let written = (self.stream.total_out() - written) as usize;
-            input = &input[read..];
+            let consumed = (self.stream.total_in() - total_in) as usize;
+            let written = (self.stream.total_out() - total_out) as usize;
+            input = &input[consumed..];
             block.extend(&chunk[..written]);
 
             if block.len() > BLOCK_BYTES_MAX {
@@ -58,7 +58,7 @@ impl Inflater {
             if input.is_empty() && written < chunk.len() {
                 return parse(&block);
             }
-            if read == 0 && written == 0 && !input.is_empty() {
+            if consumed == 0 && written == 0 && !input.is_empty() {
                 return Err(HeaderError::Inflate("no progress".into()));
             }
         }
@@ -68,31 +68,31 @@ impl Inflater {
 /// The sending half of header compression.
 pub struct Deflater {
     stream: Compress,
-    primed: bool,
+    has_dictionary: bool,
 }
 
 impl Default for Deflater {
     fn default() -> Self {
-        Deflater { stream: Compress::new(Compression::default(), true), primed: false }
+        Deflater { stream: Compress::new(Compression::default(), true), has_dictionary: false }
     }
 }
 
 impl Deflater {
     pub fn write(&mut self, headers: &Headers) -> Result<Vec<u8>, HeaderError> {
-        if !self.primed {
+        if !self.has_dictionary {
             self.stream.set_dictionary(&dictionary()).map_err(|error| HeaderError::Inflate(error.to_string()))?;
-            self.primed = true;
+            self.has_dictionary = true;
         }
 
         let block = render(headers);
         let mut out = Vec::with_capacity(block.len() + 64);
         let mut input = block.as_slice();
         loop {
-            let before = self.stream.total_in();
+            let total_in = self.stream.total_in();
             out.reserve(256);
             let result = self.stream.compress_vec(input, &mut out, FlushCompress::Sync);
             result.map_err(|error| HeaderError::Inflate(error.to_string()))?;
-            input = &input[(self.stream.total_in() - before) as usize..];
+            input = &input[(self.stream.total_in() - total_in) as usize..];
             // Spare capacity means that the flush is complete.
             if input.is_empty() && out.len() < out.capacity() {
                 return Ok(out);
@@ -124,12 +124,12 @@ fn parse(mut block: &[u8]) -> Result<Headers, HeaderError> {
     }
 
     let count = number(&mut block)?;
-    let mut out = Headers::new();
+    let mut headers = Headers::new();
     for _ in 0..count {
         let name = text(&mut block)?.to_ascii_lowercase();
-        out.push((name, text(&mut block)?));
+        headers.push((name, text(&mut block)?));
     }
-    Ok(out)
+    Ok(headers)
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub struct Inbox(mpsc::Receiver<Buffered>);
 impl Inbox {
     /// The next event, or `None` after the client half-closes. Cancel safe.
     pub async fn recv(&mut self) -> Option<Incoming> {
-        self.0.recv().await.map(|(piece, _)| piece)
+        self.0.recv().await.map(|(event, _)| event)
     }
 }
 
@@ -80,7 +80,7 @@ impl Stream {
 pub struct Sender {
     stream: u32,
     out: mpsc::Sender<Frame>,
-    open: bool,
+    is_open: bool,
 }
 
 impl Sender {
@@ -92,14 +92,14 @@ impl Sender {
 
     /// Half-closes the stream.
     pub async fn finish(mut self) {
-        self.open = false;
+        self.is_open = false;
         let _ = self.out.send(Frame::Data { stream: self.stream, fin: true, data: Bytes::new() }).await;
     }
 }
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        if self.open {
+        if self.is_open {
             let _ = self.out.try_send(Frame::Reset { stream: self.stream, status: CANCEL });
         }
     }
@@ -129,9 +129,9 @@ impl Session {
         let weak = out.downgrade();
         let reader = tokio::spawn(async move {
             let capacity = Arc::new(Semaphore::new(BUFFERED_BYTES_MAX));
-            let mut side =
+            let mut frame_reader =
                 Reader { reader, accept, out: weak, streams: HashMap::new(), capacity, inflater: Inflater::default() };
-            if let Err(error) = side.run().await {
+            if let Err(error) = frame_reader.run().await {
                 tracing::debug!(%error, "a SPDY connection ended");
             }
         });
@@ -178,12 +178,12 @@ struct Reader<R> {
 impl<R: AsyncRead + Unpin> Reader<R> {
     async fn run(&mut self) -> Result<(), ReadError> {
         loop {
-            let mut first = [0u8; HEAD_BYTES];
-            match self.reader.read_exact(&mut first).await {
+            let mut header = [0u8; HEAD_BYTES];
+            match self.reader.read_exact(&mut header).await {
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(()),
                 result => result?,
             };
-            match frame::head(&first)? {
+            match frame::head(&header)? {
                 Head::Data { stream, fin, len } => self.data(stream, fin, len).await?,
                 Head::Control { kind, fin, len } => {
                     let mut body = vec![0; len];
@@ -196,17 +196,17 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     async fn data(&mut self, stream: u32, fin: bool, len: usize) -> Result<(), ReadError> {
-        let mut left = len;
-        while left > 0 {
-            let mut piece = vec![0; left.min(CHUNK_BYTES_MAX)];
-            self.reader.read_exact(&mut piece).await?;
-            left -= piece.len();
+        let mut remaining = len;
+        while remaining > 0 {
+            let mut chunk = vec![0; remaining.min(CHUNK_BYTES_MAX)];
+            self.reader.read_exact(&mut chunk).await?;
+            remaining -= chunk.len();
             // Data for a stream without a reader is dropped.
             if let Some(queue) = self.streams.get(&stream) {
-                let bytes = piece.len().max(CHUNK_BYTES_MIN) as u32;
+                let bytes = chunk.len().max(CHUNK_BYTES_MIN) as u32;
                 // Dropping a stream's reader releases its buffered chunks and their permits.
-                let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
-                let _ = queue.send((Incoming::Data(piece.into()), capacity)).await;
+                let permit = self.capacity.clone().acquire_many_owned(bytes).await.ok();
+                let _ = queue.send((Incoming::Data(chunk.into()), permit)).await;
             }
         }
 
@@ -250,7 +250,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if !fin {
             self.streams.insert(stream, queue);
         }
-        let send = Sender { stream, out, open: true };
+        let send = Sender { stream, out, is_open: true };
         let receive = Inbox(receive);
         self.accept.send(Stream { headers, receive, send }).await.map_err(|_| ReadError::Closed)
     }

@@ -50,16 +50,16 @@ impl Writer {
     }
 
     fn number(&mut self, number: u64, value: u64) {
-        let mut head = FieldHeader::default();
-        head.varint(number << 3 | VARINT);
-        head.varint(value);
-        self.out.extend_from_slice(head.as_slice());
+        let mut header = FieldHeader::default();
+        header.varint(number << 3 | VARINT);
+        header.varint(value);
+        self.out.extend_from_slice(header.as_slice());
     }
 
-    /// Wraps the bytes after `before` as field `number`, replacing the range `before` with its header.
-    fn close(&mut self, number: u64, before: Range<usize>) {
-        let head = FieldHeader::of(number, self.out.len() - before.end);
-        self.out.splice(before, head.bytes.into_iter().take(head.len));
+    /// Wraps the bytes after `prefix` as field `number`, replacing the range `prefix` with its header.
+    fn close(&mut self, number: u64, prefix: Range<usize>) {
+        let header = FieldHeader::of(number, self.out.len() - prefix.end);
+        self.out.splice(prefix, header.bytes.into_iter().take(header.len));
     }
 
     /// Reads a message's fields and appends them in order. Returns the range of the unordered copy, which the caller
@@ -69,35 +69,35 @@ impl Writer {
         descriptor: &'static Message,
         mut map: A,
     ) -> Result<Range<usize>, A::Error> {
-        let begin = self.out.len();
-        let first = self.parts.len();
+        let start = self.out.len();
+        let first_part = self.parts.len();
 
-        while let Some(found) = map.next_key_seed(Name(descriptor))? {
-            let Some(field) = found else {
+        while let Some(known_field) = map.next_key_seed(Name(descriptor))? {
+            let Some(field) = known_field else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
-            let from = self.out.len();
+            let field_start = self.out.len();
             map.next_value_seed(Content { writer: self, number: field.number, field, is_entry: false })?;
-            if self.out.len() > from {
-                self.parts.push(Part { field, bytes: from..self.out.len() });
+            if self.out.len() > field_start {
+                self.parts.push(Part { field, bytes: field_start..self.out.len() });
             }
         }
 
-        let unordered = begin..self.out.len();
-        self.arrange(descriptor, first);
-        self.parts.truncate(first);
+        let unordered = start..self.out.len();
+        self.arrange(descriptor, first_part);
+        self.parts.truncate(first_part);
         Ok(unordered)
     }
 
-    /// Appends the fields of a message in order, out of the parts from `first` on.
-    fn arrange(&mut self, descriptor: &'static Message, first: usize) {
+    /// Appends the fields of a message in order, out of the parts from `first_part` on.
+    fn arrange(&mut self, descriptor: &'static Message, first_part: usize) {
         for field in &descriptor.fields {
             if let (Shape::Inline, Type::Message(inner)) = (field.shape, field.field_type) {
-                let begin = self.out.len();
-                self.arrange(table::message(inner), first);
-                self.close(field.number, begin..begin);
-            } else if let Some(part) = self.parts[first..].iter().find(|part| std::ptr::eq(part.field, field)) {
+                let start = self.out.len();
+                self.arrange(table::message(inner), first_part);
+                self.close(field.number, start..start);
+            } else if let Some(part) = self.parts[first_part..].iter().find(|part| std::ptr::eq(part.field, field)) {
                 self.out.extend_from_within(part.bytes.clone());
             } else if field.is_always_written() {
                 self.empty(field.number, field.field_type);
@@ -114,9 +114,9 @@ impl Writer {
             Type::IntOrString => self.int_or_string(number, Ok(0)),
             Type::Duration => self.bytes(number, &[8, 0]),
             Type::Message(inner) => {
-                let begin = self.out.len();
+                let start = self.out.len();
                 self.arrange(table::message(inner), self.parts.len());
-                self.close(number, begin..begin);
+                self.close(number, start..start);
             }
             Type::String | Type::Bytes | Type::Time { .. } | Type::Raw | Type::Strings | Type::Choice(_) => {
                 self.bytes(number, &[]);
@@ -125,27 +125,27 @@ impl Writer {
     }
 
     fn double(&mut self, number: u64, value: f64) {
-        let mut head = FieldHeader::default();
-        head.varint(number << 3 | FIXED64);
-        self.out.extend_from_slice(head.as_slice());
+        let mut header = FieldHeader::default();
+        header.varint(number << 3 | FIXED64);
+        self.out.extend_from_slice(header.as_slice());
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
     /// Writes a nested message whose fields, from 1, are these numbers.
     fn numbers(&mut self, number: u64, values: &[i64]) {
-        let begin = self.out.len();
+        let start = self.out.len();
         for (number, value) in (1..).zip(values) {
             self.number(number, *value as u64);
         }
-        self.close(number, begin..begin);
+        self.close(number, start..start);
     }
 
     fn int_or_string(&mut self, number: u64, value: Result<i64, &str>) {
-        let begin = self.out.len();
+        let start = self.out.len();
         self.number(1, u64::from(value.is_err()));
         self.number(2, value.unwrap_or(0) as u64);
         self.bytes(3, value.err().unwrap_or_default().as_bytes());
-        self.close(number, begin..begin);
+        self.close(number, start..start);
     }
 
     /// Writes a JSON string. Returns `None` if it is invalid for the type.
@@ -155,19 +155,19 @@ impl Writer {
             Type::Bytes => self.bytes(number, &skiff_types::base64::decode(text)?),
             Type::Time { .. } if text.is_empty() => self.bytes(number, &[]),
             Type::Time { micro } => {
-                let at: Timestamp = text.parse().ok()?;
+                let timestamp: Timestamp = text.parse().ok()?;
                 // A Time has second precision on the wire, as in JSON.
-                let nanos = if micro { at.subsec_nanosecond() / 1000 * 1000 } else { 0 };
-                self.numbers(number, &[at.as_second(), nanos.into()]);
+                let nanos = if micro { timestamp.subsec_nanosecond() / 1000 * 1000 } else { 0 };
+                self.numbers(number, &[timestamp.as_second(), nanos.into()]);
             }
             Type::Duration => {
                 let nanos = text.parse::<SignedDuration>().ok()?.as_nanos();
                 self.numbers(number, &[i64::try_from(nanos).ok()?]);
             }
             Type::Quantity => {
-                let begin = self.out.len();
+                let start = self.out.len();
                 self.bytes(1, text.as_bytes());
-                self.close(number, begin..begin);
+                self.close(number, start..start);
             }
             Type::IntOrString => self.int_or_string(number, Err(text)),
             _ => return None,
@@ -197,10 +197,10 @@ pub struct FieldHeader {
 
 impl FieldHeader {
     pub fn of(number: u64, len: usize) -> FieldHeader {
-        let mut head = FieldHeader::default();
-        head.varint(number << 3 | LENGTH_DELIMITED);
-        head.varint(len as u64);
-        head
+        let mut header = FieldHeader::default();
+        header.varint(number << 3 | LENGTH_DELIMITED);
+        header.varint(len as u64);
+        header
     }
 
     fn varint(&mut self, mut value: u64) {
@@ -291,7 +291,7 @@ impl Content<'_> {
         if self.is_entry { Shape::One } else { self.field.shape }
     }
 
-    fn is_one(&self) -> bool {
+    fn is_single(&self) -> bool {
         self.shape() == Shape::One
     }
 
@@ -307,7 +307,7 @@ impl<'de> DeserializeSeed<'de> for Content<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        if self.field.field_type != Type::Raw || !self.is_one() {
+        if self.field.field_type != Type::Raw || !self.is_single() {
             return json.deserialize_any(self);
         }
 
@@ -316,9 +316,9 @@ impl<'de> DeserializeSeed<'de> for Content<'_> {
             return self.visit_unit();
         }
 
-        let begin = self.writer.out.len();
+        let start = self.writer.out.len();
         self.writer.bytes(1, raw.get().as_bytes());
-        self.writer.close(self.number, begin..begin);
+        self.writer.close(self.number, start..start);
         Ok(())
     }
 }
@@ -337,15 +337,16 @@ impl<'de> Visitor<'de> for Content<'_> {
 
     fn visit_bool<E>(self, value: bool) -> Result<(), E> {
         match self.field.field_type {
-            Type::Bool if self.is_one() => self.writer.number(self.number, value.into()),
-            Type::Choice(_) if self.is_one() => self.writer.numbers(self.number, &[value.into()]),
+            Type::Bool if self.is_single() => self.writer.number(self.number, value.into()),
+            Type::Choice(_) if self.is_single() => self.writer.numbers(self.number, &[value.into()]),
             _ => self.skip_invalid(),
         }
         Ok(())
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<(), E> {
-        let written = if self.is_one() { self.writer.integer(self.number, self.field.field_type, value) } else { None };
+        let written =
+            if self.is_single() { self.writer.integer(self.number, self.field.field_type, value) } else { None };
         written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
@@ -362,8 +363,8 @@ impl<'de> Visitor<'de> for Content<'_> {
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
         match self.field.field_type {
-            Type::Double if self.is_one() => self.writer.double(self.number, value),
-            Type::Quantity if self.is_one() => return self.visit_str(&value.to_string()),
+            Type::Double if self.is_single() => self.writer.double(self.number, value),
+            Type::Quantity if self.is_single() => return self.visit_str(&value.to_string()),
             _ if value.fract() == 0.0 && value.abs() < 1e15 => return self.visit_i64(value as i64),
             _ => self.skip_invalid(),
         }
@@ -371,13 +372,13 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        let written = if self.is_one() { self.writer.text(self.number, self.field.field_type, text) } else { None };
+        let written = if self.is_single() { self.writer.text(self.number, self.field.field_type, text) } else { None };
         written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
-        let begin = self.writer.out.len();
+        let start = self.writer.out.len();
         let list = match (self.shape(), self.field.field_type) {
             (Shape::List, _) => Some((self.number, self.field)),
             (_, Type::Strings) => Some((1, &ITEMS)),
@@ -391,8 +392,8 @@ impl<'de> Visitor<'de> for Content<'_> {
         };
 
         while seq.next_element_seed(Content::entry(self.writer, number, field))?.is_some() {}
-        if self.is_one() {
-            self.writer.close(self.number, begin..begin);
+        if self.is_single() {
+            self.writer.close(self.number, start..start);
         }
 
         Ok(())
@@ -411,7 +412,7 @@ impl<'de> Visitor<'de> for Content<'_> {
             }
             (Shape::One, Type::Choice(index)) => {
                 let choice = table::message(index);
-                let begin = writer.out.len();
+                let start = writer.out.len();
                 if let Some(allows) = choice.named("allows") {
                     writer.number(allows.number, 1);
                 }
@@ -421,7 +422,7 @@ impl<'de> Visitor<'de> for Content<'_> {
                     let unordered = writer.fields(table::message(index), map)?;
                     writer.close(schema.number, unordered);
                 }
-                writer.close(number, begin..begin);
+                writer.close(number, start..start);
             }
             _ => {
                 while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
@@ -443,23 +444,23 @@ fn entries<'de, A: MapAccess<'de>>(
     field: &'static Field,
     mut map: A,
 ) -> Result<(), A::Error> {
-    let begin = writer.out.len();
+    let start = writer.out.len();
     let mut written: Vec<(Cow<'de, str>, Range<usize>)> = Vec::new();
     while let Some(key) = map.next_key::<Cow<'de, str>>()? {
-        let from = writer.out.len();
+        let field_start = writer.out.len();
         writer.bytes(1, key.as_bytes());
         map.next_value_seed(Content::entry(writer, 2, field))?;
-        writer.close(number, from..from);
-        written.push((key, from..writer.out.len()));
+        writer.close(number, field_start..field_start);
+        written.push((key, field_start..writer.out.len()));
     }
 
-    if !written.is_sorted_by(|a, b| a.0 <= b.0) {
-        written.sort_by(|a, b| a.0.cmp(&b.0));
+    if !written.is_sorted_by(|left, right| left.0 <= right.0) {
+        written.sort_by(|left, right| left.0.cmp(&right.0));
         let end = writer.out.len();
         for (_, bytes) in written {
             writer.out.extend_from_within(bytes);
         }
-        writer.out.drain(begin..end);
+        writer.out.drain(start..end);
     }
     Ok(())
 }
