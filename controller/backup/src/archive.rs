@@ -25,13 +25,13 @@ const TAIL_BYTES: usize = 4096;
 
 pub struct Writer<W: Write> {
     tar: tar::Builder<GzEncoder<W>>,
-    seconds: u64,
+    mtime: u64,
 }
 
 impl<W: Write> Writer<W> {
     pub fn new(output: W, manifest: &Manifest) -> io::Result<Self> {
         let tar = tar::Builder::new(GzEncoder::new(output, Compression::fast()));
-        let mut writer = Writer { tar, seconds: manifest.created.as_second().try_into().unwrap_or(0) };
+        let mut writer = Writer { tar, mtime: manifest.created.as_second().try_into().unwrap_or(0) };
         writer.add(MANIFEST, &skiff_json::to_vec_pretty(manifest)?)?;
         Ok(writer)
     }
@@ -40,7 +40,7 @@ impl<W: Write> Writer<W> {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(self.seconds);
+        header.set_mtime(self.mtime);
         self.tar.append_data(&mut header, name, content)
     }
 
@@ -84,15 +84,15 @@ pub struct Backup {
     pub summary: Summary,
 }
 
-/// Reads a whole backup, and extracts into the empty folder `dir` the entries that `wanted` accepts.
+/// Reads a whole backup, and extracts into the empty folder `dir` the entries that `should_extract` accepts.
 pub fn read(
     input: impl Read,
     identities: &Identities,
     dir: &Path,
-    wanted: impl Fn(&str) -> bool,
+    should_extract: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Backup> {
     let mut extract =
-        |name: &str, part: &mut dyn Read| if wanted(name) { append(part, &dir.join(name)) } else { Ok(()) };
+        |name: &str, part: &mut dyn Read| if should_extract(name) { append(part, &dir.join(name)) } else { Ok(()) };
     read_source(input, identities, &mut extract)
 }
 
@@ -146,12 +146,13 @@ fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> 
 
     let mut tar = tar::Archive::new(GzDecoder::new(input));
     let mut entries = tar.entries().map_err(damaged)?;
-    let mut first = entries.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into())).map_err(damaged)?;
+    let mut first_entry =
+        entries.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into())).map_err(damaged)?;
     ensure!(
-        *first.path_bytes() == *MANIFEST.as_bytes(),
+        *first_entry.path_bytes() == *MANIFEST.as_bytes(),
         "this archive is not from `skiff backup create`; if it is a copy of a data directory, extract it with tar"
     );
-    let manifest = parse_manifest(&document(&mut first)?)?;
+    let manifest = parse_manifest(&document(&mut first_entry)?)?;
 
     let mut summary = None;
     for entry in entries {
@@ -174,7 +175,8 @@ fn read_archive(input: &mut dyn Read, identities: &Identities, visit: Visit) -> 
 
 fn damaged(cause: impl std::fmt::Display) -> anyhow::Error {
     // The tar crate quotes damaged headers.
-    let cause: String = cause.to_string().chars().take_while(|c| c.is_ascii_graphic() || *c == ' ').collect();
+    let cause: String =
+        cause.to_string().chars().take_while(|character| character.is_ascii_graphic() || *character == ' ').collect();
     anyhow!("the backup is truncated or corrupt ({cause}); copy it again, or use another backup")
 }
 
@@ -201,8 +203,8 @@ fn file_of(entry: &str) -> anyhow::Result<&str> {
         return Err(damaged(format!("it has an entry named {entry:?}")));
     }
     // Users name their manifests and nodes.
-    let is_whole = path.starts_with(SERVER_FILES) || path.starts_with(PASSWORDS);
-    Ok(entry.rsplit_once(PART).filter(|_| !is_whole).map_or(entry, |(file, _)| file))
+    let is_unsplit = path.starts_with(SERVER_FILES) || path.starts_with(PASSWORDS);
+    Ok(entry.rsplit_once(PART).filter(|_| !is_unsplit).map_or(entry, |(file, _)| file))
 }
 
 fn append(entry: &mut dyn Read, path: &Path) -> anyhow::Result<()> {

@@ -59,10 +59,12 @@ impl Connection {
 impl Bucket {
     /// `url` is `s3://BUCKET[/PATH]`. Nothing is sent yet.
     pub fn new(url: &str, options: BucketOptions) -> anyhow::Result<Bucket> {
-        let rest = url.strip_prefix("s3://").filter(|rest| rest.starts_with(|c: char| c.is_ascii_alphanumeric()));
+        let rest = url
+            .strip_prefix("s3://")
+            .filter(|rest| rest.starts_with(|character: char| character.is_ascii_alphanumeric()));
         let rest = rest.with_context(|| format!("{url:?} is not of the form s3://BUCKET/FOLDER"))?;
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        let is_valid = |character: char| character.is_ascii_alphanumeric() || "-._".contains(character);
         anyhow::ensure!(name.chars().all(is_valid), "{name:?} is not a bucket name; give a host as the S3 endpoint");
 
         let mut builder = AmazonS3Builder::new()
@@ -101,8 +103,8 @@ impl Bucket {
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<Stored>> {
-        let found = self.connect()?.store.list_with_delimiter(Some(&self.path)).await;
-        let objects = found.map_err(|error| self.failed("listing", &error))?.objects;
+        let listing = self.connect()?.store.list_with_delimiter(Some(&self.path)).await;
+        let objects = listing.map_err(|error| self.failed("listing", &error))?.objects;
 
         let stored = |object: object_store::ObjectMeta| Stored {
             location: format!("s3://{}/{}", self.name, object.location),
@@ -120,16 +122,16 @@ impl Bucket {
         let connection = self.connect()?;
         let store = &connection.store;
         let path = self.path.clone().join(backup.name());
-        let failed = |error| self.failed("uploading to", &error);
+        let upload_error = |error| self.failed("uploading to", &error);
 
         if backup.bytes <= PART_BYTES_MIN {
             let content =
                 tokio::fs::read(&backup.location).await.with_context(|| format!("reading {}", backup.location))?;
             let payload = PutPayload::from(content);
-            return connection.store_for(&payload)?.put(&path, payload).await.map(drop).map_err(failed);
+            return connection.store_for(&payload)?.put(&path, payload).await.map(drop).map_err(upload_error);
         }
 
-        let id = store.create_multipart(&path).await.map_err(failed)?;
+        let id = store.create_multipart(&path).await.map_err(upload_error)?;
         let uploaded = self.upload_parts(&connection, &path, &id, backup).await;
         if uploaded.is_err() && store.abort_multipart(&path, &id).await.is_err() {
             return uploaded.context("an unfinished upload remains in the bucket");
@@ -144,7 +146,7 @@ impl Bucket {
         id: &MultipartId,
         backup: &Stored,
     ) -> anyhow::Result<()> {
-        let failed = |error| self.failed("uploading to", &error);
+        let upload_error = |error| self.failed("uploading to", &error);
         let reading = || format!("reading {}", backup.location);
         let mut file = tokio::fs::File::open(&backup.location).await.with_context(reading)?;
         let part_bytes = PART_BYTES_MIN.max(backup.bytes / PARTS_MAX);
@@ -155,7 +157,9 @@ impl Bucket {
             (&mut file).take(part_bytes).read_to_end(&mut part).await.with_context(reading)?;
             let part = PutPayload::from(part);
             let store = connection.store_for(&part)?;
-            parts.push(retrying(OUTAGE_MAX, || store.put_part(path, id, number, part.clone())).await.map_err(failed)?);
+            parts.push(
+                retrying(OUTAGE_MAX, || store.put_part(path, id, number, part.clone())).await.map_err(upload_error)?,
+            );
         }
 
         let store = &connection.store;
@@ -163,7 +167,7 @@ impl Bucket {
             Ok(_) => Ok(()),
             // The response to an earlier attempt was lost.
             Err(_) if store.head(path).await.is_ok_and(|object| object.size == backup.bytes) => Ok(()),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(upload_error(error)),
         }
     }
 
