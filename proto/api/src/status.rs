@@ -112,7 +112,7 @@ impl Status {
         self
     }
 
-    fn about(self, group: &str, kind: &str, name: &str) -> Self {
+    fn with_subject(self, group: &str, kind: &str, name: &str) -> Self {
         self.with_details(Details { name: name.into(), group: group.into(), kind: kind.into(), ..Details::default() })
     }
 
@@ -134,7 +134,7 @@ impl Status {
 
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} \"{name}\" not found", qualified_name(group, resource));
-        Status::failure(404, "NotFound", message).about(group, resource, name)
+        Status::failure(404, "NotFound", message).with_subject(group, resource, name)
     }
 
     /// No such path: unknown group, version or resource.
@@ -145,14 +145,14 @@ impl Status {
 
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} \"{name}\" already exists", qualified_name(group, resource));
-        Status::failure(409, "AlreadyExists", message).about(group, resource, name)
+        Status::failure(409, "AlreadyExists", message).with_subject(group, resource, name)
     }
 
     /// `detail` describes the conflict, for example [`Status::MODIFIED`].
     pub fn conflict(group: &str, resource: &str, name: &str, detail: &str) -> Self {
         let message =
             format!("Operation cannot be fulfilled on {} \"{name}\": {detail}", qualified_name(group, resource));
-        Status::failure(409, "Conflict", message).about(group, resource, name)
+        Status::failure(409, "Conflict", message).with_subject(group, resource, name)
     }
 
     /// The detail of a conflict on a stale `resourceVersion`.
@@ -191,7 +191,7 @@ impl Status {
             (false, true) => format!("{} is forbidden: {detail}", qualified_name(group, resource)),
             (false, false) => format!("{} \"{name}\" is forbidden: {detail}", qualified_name(group, resource)),
         };
-        Status::failure(403, "Forbidden", message).about(group, resource, name)
+        Status::failure(403, "Forbidden", message).with_subject(group, resource, name)
     }
 
     pub fn unauthorized() -> Self {

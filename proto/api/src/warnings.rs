@@ -10,13 +10,13 @@ pub fn of(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some_and(|old| kind.rules.has_same_warnings(new, old)) {
         return Vec::new();
     }
-    let found = about(kind, new);
+    let warnings = collect_warnings(kind, new);
     match old {
-        Some(old) if !found.is_empty() => {
-            let known: HashSet<String> = about(kind, old).into_iter().collect();
-            found.into_iter().filter(|text| is_always_sent(text) || !known.contains(text)).collect()
+        Some(old) if !warnings.is_empty() => {
+            let old_warnings: HashSet<String> = collect_warnings(kind, old).into_iter().collect();
+            warnings.into_iter().filter(|text| is_always_sent(text) || !old_warnings.contains(text)).collect()
         }
-        _ => found,
+        _ => warnings,
     }
 }
 
@@ -30,17 +30,17 @@ pub fn of_kind(kind: &Kind) -> Option<&str> {
     kind.rules.deprecation()
 }
 
-fn about(kind: &Kind, object: &Value) -> Vec<String> {
-    let mut out = Vec::new();
-    kind.rules.warnings(&mut out, object);
-    out
+fn collect_warnings(kind: &Kind, object: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    kind.rules.warnings(&mut warnings, object);
+    warnings
 }
 
 /// Warnings for unimplemented fields in a write of `object`. `subresource` is empty for the main resource.
 pub fn no_effect_warnings(kind: &Kind, subresource: &str, object: &Value) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
-    kind.rules.no_effect_warnings(&mut found, subresource, object);
-    found.into_iter().map(|text| format!("{PREFIX}{text}")).collect()
+    let mut warnings: Vec<String> = Vec::new();
+    kind.rules.no_effect_warnings(&mut warnings, subresource, object);
+    warnings.into_iter().map(|text| format!("{PREFIX}{text}")).collect()
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub enum WebhookAddress {
 }
 
 /// The default port.
-const HTTPS: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 
 /// Whether a `caBundle` (base64 of PEM) contains a certificate. It is not validated until it is used.
 pub(crate) fn has_certificate(bundle: &str) -> bool {
@@ -87,7 +87,7 @@ impl WebhookEndpoint {
     fn of_service(service: &Value) -> WebhookEndpoint {
         let namespace = meta::str_at(service, &["namespace"]);
         let name = meta::str_at(service, &["name"]);
-        let port = meta::i64_at(service, &["port"]).and_then(|port| u16::try_from(port).ok()).unwrap_or(HTTPS);
+        let port = meta::i64_at(service, &["port"]).and_then(|port| u16::try_from(port).ok()).unwrap_or(HTTPS_PORT);
         let server_name = format!("{name}.{namespace}.svc");
         WebhookEndpoint {
             authority: format!("{server_name}:{port}"),
@@ -107,7 +107,7 @@ impl WebhookEndpoint {
             Some((host, port)) if !port.ends_with(']') => {
                 (host, port.parse().map_err(|_| format!("invalid port {port:?} in {url:?}"))?)
             }
-            _ => (authority, HTTPS),
+            _ => (authority, HTTPS_PORT),
         };
 
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -168,16 +168,16 @@ pub fn status_error(code: u16, body: &str) -> String {
 /// # Errors
 /// It has a different kind or version, or none.
 pub fn check_review(review: &Value, api_version: &str, kind: &str) -> Result<(), InvalidWebhook> {
-    let found_version = meta::api_version(review);
-    let found_kind = meta::kind(review);
-    if (found_version, found_kind) == (api_version, kind) {
+    let actual_version = meta::api_version(review);
+    let actual_kind = meta::kind(review);
+    if (actual_version, actual_kind) == (api_version, kind) {
         return Ok(());
     }
 
     // Go formats a kind without a group with a leading slash.
-    let slash = if found_version.contains('/') { "" } else { "/" };
+    let slash = if actual_version.contains('/') { "" } else { "/" };
     Err(format!(
-        "expected webhook response of {api_version}, Kind={kind}, got {slash}{found_version}, Kind={found_kind}"
+        "expected webhook response of {api_version}, Kind={kind}, got {slash}{actual_version}, Kind={actual_kind}"
     )
     .into())
 }

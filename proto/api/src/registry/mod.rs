@@ -71,15 +71,15 @@ impl Registry {
 
     fn of(kinds: impl IntoIterator<Item = Arc<Kind>>) -> Registry {
         let mut version_order: HashMap<(String, String), usize> = HashMap::new();
-        let mut known: HashMap<Name, usize> = HashMap::new();
+        let mut positions: HashMap<Name, usize> = HashMap::new();
         let mut all_kinds: Vec<Arc<Kind>> = Vec::new();
         for kind in kinds {
-            let next = version_order.len();
-            version_order.entry((kind.group.clone(), kind.version.clone())).or_insert(next);
-            match known.entry((kind.group.clone(), kind.version.clone(), kind.kind.clone())) {
+            let next_rank = version_order.len();
+            version_order.entry((kind.group.clone(), kind.version.clone())).or_insert(next_rank);
+            match positions.entry((kind.group.clone(), kind.version.clone(), kind.kind.clone())) {
                 Entry::Occupied(existing) => all_kinds[*existing.get()] = kind,
-                Entry::Vacant(free) => {
-                    free.insert(all_kinds.len());
+                Entry::Vacant(vacant) => {
+                    vacant.insert(all_kinds.len());
                     all_kinds.push(kind);
                 }
             }

@@ -152,7 +152,7 @@ pub trait Rules: Send + Sync + 'static {
     }
 
     /// Validates an object's fields, except metadata.
-    fn validate(&self, _errs: &mut Vec<FieldError>, _object: &Value) {}
+    fn validate(&self, _errors: &mut Vec<FieldError>, _object: &Value) {}
 
     /// Validates a new object's fields, for kinds with stricter rules on create. `errors` already contains the metadata
     /// errors.
@@ -161,13 +161,13 @@ pub trait Rules: Send + Sync + 'static {
     }
 
     /// Update checks that are reported before the new object's errors.
-    fn validate_change(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
+    fn validate_change(&self, _errors: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
     /// Update checks that are reported after the new object's errors.
-    fn validate_change_last(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
+    fn validate_change_last(&self, _errors: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
     /// Validates a new status.
-    fn validate_status(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
+    fn validate_status(&self, _errors: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
     /// Runs all validation for a create.
     fn validate_create(&self, errors: &mut Vec<FieldError>, kind: KindFacts<'_>, object: &Value) {
@@ -188,7 +188,7 @@ pub trait Rules: Send + Sync + 'static {
         kind.check_schema(errors, new, Some(old));
         self.validate_change(errors, new, old);
 
-        let is_as_it_was = self.ratcheted().is_some_and(|field| {
+        let is_unchanged = self.ratcheted().is_some_and(|field| {
             let mut old = old.clone();
             // The old object may lack defaults that were added later.
             if let Some(old) = old.as_object_mut() {
@@ -196,7 +196,7 @@ pub trait Rules: Send + Sync + 'static {
             }
             new.get(field) == old.get(field)
         });
-        if !is_as_it_was {
+        if !is_unchanged {
             self.validate(errors, new);
         }
 

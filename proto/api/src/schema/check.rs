@@ -22,18 +22,18 @@ impl fmt::Display for UnknownField {
 impl TypeDef {
     /// Unknown fields, in the order of the document.
     pub fn unknown_fields(&self, object: &Value) -> Vec<UnknownField> {
-        let mut found = Vec::new();
-        find_unknown(self, object, None, &mut found);
-        found
+        let mut unknown = Vec::new();
+        find_unknown(self, object, None, &mut unknown);
+        unknown
     }
 
     /// Removes unknown fields and returns them.
     pub fn prune(&self, object: &mut Value) -> Vec<UnknownField> {
-        let found = self.unknown_fields(object);
-        if !found.is_empty() {
+        let unknown = self.unknown_fields(object);
+        if !unknown.is_empty() {
             remove_unknown(self, object);
         }
-        found
+        unknown
     }
 
     /// The first type mismatch, as the Go decoder's message: `json: cannot unmarshal ...`.
@@ -43,9 +43,9 @@ impl TypeDef {
 
     /// Also returns the field's path (without indices or map keys), which some messages omit.
     pub fn type_error_at(&self, object: &Value) -> Option<(String, String)> {
-        let mut at = DecodePosition { owner: short(&self.name), path: String::new() };
-        let message = object_error(self, object, &mut at)?;
-        Some((at.path, message))
+        let mut position = DecodePosition { owner: short_name(&self.name), path: String::new() };
+        let message = object_error(self, object, &mut position)?;
+        Some((position.path, message))
     }
 }
 
@@ -60,7 +60,7 @@ pub fn changes(new: &Value, old: &Value) -> Value {
         // Items keep their positions, which error messages show.
         (Value::Array(items), Value::Array(_)) => {
             let change =
-                |(at, item): (usize, &Value)| if item.is_copy_of(&old[at]) { Value::Null } else { item.clone() };
+                |(index, item): (usize, &Value)| if item.is_copy_of(&old[index]) { Value::Null } else { item.clone() };
             items.iter().enumerate().map(change).collect()
         }
         _ => new.clone(),
@@ -100,33 +100,33 @@ impl fmt::Display for Trail<'_> {
     }
 }
 
-fn find_unknown(def: &TypeDef, value: &Value, parent: Option<&Trail<'_>>, found: &mut Vec<UnknownField>) {
+fn find_unknown(def: &TypeDef, value: &Value, parent: Option<&Trail<'_>>, unknown: &mut Vec<UnknownField>) {
     let Some(map) = value.as_object() else { return };
-    for (key, inner) in map {
-        if found.len() >= PROBLEMS_MAX {
+    for (key, member) in map {
+        if unknown.len() >= PROBLEMS_MAX {
             return;
         }
-        let here = Trail { parent, step: Step::Key(key) };
+        let trail = Trail { parent, step: Step::Key(key) };
         match def.field(key) {
-            Some(field) if has_fields(&field.shape) => find_in_shape(&field.shape, inner, &here, found),
+            Some(field) if has_fields(&field.shape) => find_in_shape(&field.shape, member, &trail, unknown),
             Some(_) => {}
             None if def.open => {}
-            None => found.push(UnknownField { path: here.to_string() }),
+            None => unknown.push(UnknownField { path: trail.to_string() }),
         }
     }
 }
 
-fn find_in_shape(shape: &Shape, value: &Value, here: &Trail<'_>, found: &mut Vec<UnknownField>) {
+fn find_in_shape(shape: &Shape, value: &Value, trail: &Trail<'_>, unknown: &mut Vec<UnknownField>) {
     match (shape, value) {
-        (Shape::Object(def), Value::Object(_)) => find_unknown(def.get(), value, Some(here), found),
+        (Shape::Object(def), Value::Object(_)) => find_unknown(def.get(), value, Some(trail), unknown),
         (Shape::List(list), Value::Array(items)) if has_fields(&list.item) => {
             for (i, item) in items.iter().enumerate() {
-                find_in_shape(&list.item, item, &Trail { parent: Some(here), step: Step::Index(i) }, found);
+                find_in_shape(&list.item, item, &Trail { parent: Some(trail), step: Step::Index(i) }, unknown);
             }
         }
         (Shape::Map(map), Value::Object(members)) if has_fields(&map.value) => {
             for (key, member) in members {
-                find_in_shape(&map.value, member, &Trail { parent: Some(here), step: Step::Key(key) }, found);
+                find_in_shape(&map.value, member, &Trail { parent: Some(trail), step: Step::Key(key) }, unknown);
             }
         }
         _ => {}
@@ -143,9 +143,9 @@ fn remove_unknown(def: &TypeDef, value: &mut Value) {
     if !def.open {
         map.retain(|key, _| def.field(key).is_some());
     }
-    for (key, inner) in map.iter_mut() {
+    for (key, member) in map.iter_mut() {
         if let Some(field) = def.field(key) {
-            remove_in_shape(&field.shape, inner);
+            remove_in_shape(&field.shape, member);
         }
     }
 }
@@ -173,54 +173,57 @@ struct DecodePosition<'a> {
     path: String,
 }
 
-fn short(name: &str) -> &str {
+fn short_name(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or(name)
 }
 
-fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut DecodePosition<'a>) -> Option<String> {
+fn object_error<'a>(def: &'a TypeDef, value: &Value, position: &mut DecodePosition<'a>) -> Option<String> {
     let map = match value {
         Value::Null => return None,
         Value::Object(map) => map,
-        other => return Some(mismatch(other, &type_text(&Shape::Any, Some(def)), at)),
+        other => return Some(mismatch(other, &type_text(&Shape::Any, Some(def)), position)),
     };
 
-    let owner = at.owner;
-    let len = at.path.len();
-    for (key, inner) in map {
+    let owner = position.owner;
+    let path_len = position.path.len();
+    for (key, member) in map {
         // CRD fields are checked by their constraints instead.
         let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
-        at.owner = short(&def.name);
-        if !at.path.is_empty() {
-            at.path.push('.');
+        position.owner = short_name(&def.name);
+        if !position.path.is_empty() {
+            position.path.push('.');
         }
-        at.path.push_str(key);
-        if let Some(error) = shape_error(&field.shape, inner, at) {
+        position.path.push_str(key);
+        if let Some(error) = shape_error(&field.shape, member, position) {
             return Some(error);
         }
-        at.path.truncate(len);
+        position.path.truncate(path_len);
     }
 
-    at.owner = owner;
+    position.owner = owner;
     None
 }
 
-fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut DecodePosition<'a>) -> Option<String> {
+fn shape_error<'a>(shape: &'a Shape, value: &Value, position: &mut DecodePosition<'a>) -> Option<String> {
     // Types with custom decoders do not report the enclosing field.
-    let alone = |wanted: &str| format!("json: cannot unmarshal {} into Go value of type {wanted}", describe(value));
+    let mismatch_without_field =
+        |expected: &str| format!("json: cannot unmarshal {} into Go value of type {expected}", describe(value));
     match (shape, value) {
         (_, Value::Null) => None,
-        (Shape::Object(def), _) => object_error(def.get(), value, at),
-        (Shape::List(list), Value::Array(items)) => items.iter().find_map(|item| shape_error(&list.item, item, at)),
+        (Shape::Object(def), _) => object_error(def.get(), value, position),
+        (Shape::List(list), Value::Array(items)) => {
+            items.iter().find_map(|item| shape_error(&list.item, item, position))
+        }
         (Shape::Map(map), Value::Object(members)) => {
-            members.values().find_map(|member| shape_error(&map.value, member, at))
+            members.values().find_map(|member| shape_error(&map.value, member, position))
         }
         (Shape::Bytes, Value::String(text)) => base64_error(text),
         (Shape::Time | Shape::MicroTime, Value::String(text)) => time_error(text, matches!(shape, Shape::MicroTime)),
         (Shape::Quantity, _) => Quantity::read(value).err().map(|error| error.to_string()),
         _ if is_scalar(shape, value) => None,
-        (Shape::Time | Shape::MicroTime, _) => Some(alone("string")),
-        (Shape::IntOrString, _) => Some(alone("int32")),
-        _ => Some(mismatch(value, &type_text(shape, None), at)),
+        (Shape::Time | Shape::MicroTime, _) => Some(mismatch_without_field("string")),
+        (Shape::IntOrString, _) => Some(mismatch_without_field("int32")),
+        _ => Some(mismatch(value, &type_text(shape, None), position)),
     }
 }
 
@@ -239,12 +242,15 @@ fn is_scalar(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-fn mismatch(value: &Value, wanted: &str, at: &DecodePosition) -> String {
-    let found = describe(value);
-    if at.path.is_empty() {
-        return format!("json: cannot unmarshal {found} into Go value of type {wanted}");
+fn mismatch(value: &Value, expected: &str, position: &DecodePosition) -> String {
+    let actual = describe(value);
+    if position.path.is_empty() {
+        return format!("json: cannot unmarshal {actual} into Go value of type {expected}");
     }
-    format!("json: cannot unmarshal {found} into Go struct field {}.{} of type {wanted}", at.owner, at.path)
+    format!(
+        "json: cannot unmarshal {actual} into Go struct field {}.{} of type {expected}",
+        position.owner, position.path
+    )
 }
 
 fn describe(value: &Value) -> String {
@@ -293,28 +299,27 @@ fn type_text(shape: &Shape, object: Option<&TypeDef>) -> String {
 }
 
 fn base64_error(text: &str) -> Option<String> {
-    let clean: String = text.chars().filter(|character| *character != '\n' && *character != '\r').collect();
+    let unwrapped: String = text.chars().filter(|character| *character != '\n' && *character != '\r').collect();
     if skiff_types::base64::decode(text).is_some() {
         return None;
     }
     let is_base64 = |character: char| character.is_ascii_alphanumeric() || matches!(character, '+' | '/' | '=');
-    let at = clean
-        .find(|character| !is_base64(character))
-        .unwrap_or(clean.trim_end_matches('=').len().max(clean.len() / 4 * 4));
-    Some(format!("illegal base64 data at input byte {at}"))
+    let data_end = unwrapped.trim_end_matches('=').len().max(unwrapped.len() / 4 * 4);
+    let offset = unwrapped.find(|character| !is_base64(character)).unwrap_or(data_end);
+    Some(format!("illegal base64 data at input byte {offset}"))
 }
 
-fn time_error(text: &str, micro: bool) -> Option<String> {
+fn time_error(text: &str, has_microseconds: bool) -> Option<String> {
     // Only `T` may follow the date, although other parsers are more lenient.
     let after_date =
         text.get(10..).filter(|rest| !rest.starts_with(['T', 't']) && text.as_bytes().get(4) == Some(&b'-'));
     let digits = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
-    if after_date.is_none() && meta::parse_time(text).is_some() && (!micro || digits == 6) {
+    if after_date.is_none() && meta::parse_time(text).is_some() && (!has_microseconds || digits == 6) {
         return None;
     }
-    let layout = if micro { "2006-01-02T15:04:05.000000Z07:00" } else { "2006-01-02T15:04:05Z07:00" };
-    let (rest, wanted) = after_date.map_or((text, "2006"), |rest| (rest, "T"));
-    Some(format!("parsing time \"{text}\" as \"{layout}\": cannot parse \"{rest}\" as \"{wanted}\""))
+    let layout = if has_microseconds { "2006-01-02T15:04:05.000000Z07:00" } else { "2006-01-02T15:04:05Z07:00" };
+    let (rest, expected) = after_date.map_or((text, "2006"), |rest| (rest, "T"));
+    Some(format!("parsing time \"{text}\" as \"{layout}\": cannot parse \"{rest}\" as \"{expected}\""))
 }
 
 #[cfg(test)]

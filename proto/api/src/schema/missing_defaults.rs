@@ -24,7 +24,7 @@ pub(crate) struct Member {
     name: Box<str>,
     has_default: bool,
     nullable: bool,
-    below: Option<Defaulted>,
+    nested: Option<Defaulted>,
 }
 
 impl Defaulted {
@@ -33,9 +33,9 @@ impl Defaulted {
         let member = |field: &super::Field| {
             let Absent::Preserved { default, nullable } = &field.absent else { return None };
             let has_default = default.is_some();
-            let below = Defaulted::of_shape(&field.shape);
-            let member = Member { name: (*field.name).into(), has_default, nullable: *nullable, below };
-            Some(member).filter(|member| member.has_default || member.below.is_some())
+            let nested = Defaulted::of_shape(&field.shape);
+            let member = Member { name: (*field.name).into(), has_default, nullable: *nullable, nested };
+            Some(member).filter(|member| member.has_default || member.nested.is_some())
         };
         let members: Vec<Member> = def.fields.iter().filter_map(member).collect();
         (!members.is_empty()).then_some(Defaulted::Members(members))
@@ -65,7 +65,7 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<Option<bool>, D::Error> {
         match self.0 {
-            Some(below) => decoder.deserialize_any(Walk(below)),
+            Some(nested) => decoder.deserialize_any(Walk(nested)),
             None => Ok(Option::<IgnoredAny>::deserialize(decoder)?.map(|_| false)),
         }
     }
@@ -82,32 +82,32 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<bool>, A::Error> {
         let mut is_missing = false;
-        let mut found = 0;
+        let mut present_count = 0;
         while let Some(key) = map.next_key::<Cow<'de, str>>()? {
             let member = match self.0 {
-                Defaulted::Each(below) => {
-                    is_missing |= map.next_value_seed(ValueSeed(Some(below)))?.unwrap_or_default();
+                Defaulted::Each(nested) => {
+                    is_missing |= map.next_value_seed(ValueSeed(Some(nested)))?.unwrap_or_default();
                     continue;
                 }
                 Defaulted::Members(members) => members.iter().find(|member| *member.name == *key),
             };
-            let value = map.next_value_seed(ValueSeed(member.and_then(|member| member.below.as_ref())))?;
+            let value = map.next_value_seed(ValueSeed(member.and_then(|member| member.nested.as_ref())))?;
             is_missing |= value.unwrap_or_default();
             let is_present = |member: &&Member| member.has_default && (value.is_some() || member.nullable);
-            found += usize::from(member.as_ref().is_some_and(is_present));
+            present_count += usize::from(member.as_ref().is_some_and(is_present));
         }
 
         let Defaulted::Members(members) = self.0 else { return Ok(Some(is_missing)) };
-        Ok(Some(is_missing || found < members.iter().filter(|member| member.has_default).count()))
+        Ok(Some(is_missing || present_count < members.iter().filter(|member| member.has_default).count()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Option<bool>, A::Error> {
-        let below = match self.0 {
-            Defaulted::Each(below) => Some(&**below),
+        let nested = match self.0 {
+            Defaulted::Each(nested) => Some(&**nested),
             Defaulted::Members(_) => None,
         };
         let mut is_missing = false;
-        while let Some(item) = seq.next_element_seed(ValueSeed(below))? {
+        while let Some(item) = seq.next_element_seed(ValueSeed(nested))? {
             is_missing |= item.unwrap_or_default();
         }
         Ok(Some(is_missing))

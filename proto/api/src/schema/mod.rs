@@ -254,25 +254,25 @@ const FAMILIES: [(&str, &str); 23] = [
 
 /// Whether a group is built in, with its types in the table.
 pub fn is_builtin_group(group: &str) -> bool {
-    group.is_empty() || FAMILIES.iter().any(|(known, _)| *known == group)
+    group.is_empty() || FAMILIES.iter().any(|(builtin, _)| *builtin == group)
 }
 
 /// The table name of a type (`core.v1.Pod`, `rbac.v1.Role`), or `None` if the group is not built in.
 fn type_name(group: &str, version: &str, kind: &str) -> Option<String> {
-    let (_, family) = FAMILIES.iter().find(|(known, _)| *known == group)?;
+    let (_, family) = FAMILIES.iter().find(|(builtin, _)| *builtin == group)?;
     Some(format!("{family}.{version}.{kind}"))
 }
 
 /// The OpenAPI name of a built-in type: `io.k8s.api.core.v1.Pod`.
-pub(crate) fn full_name(short: &str) -> String {
-    let prefix = match short.split('.').next().unwrap_or_default() {
+pub(crate) fn full_name(table_name: &str) -> String {
+    let prefix = match table_name.split('.').next().unwrap_or_default() {
         "meta" => "io.k8s.apimachinery.pkg.apis.",
         "apiextensions" => "io.k8s.apiextensions-apiserver.pkg.apis.",
         "apiregistration" => "io.k8s.kube-aggregator.pkg.apis.",
         "metrics" => "io.k8s.metrics.pkg.apis.",
         _ => "io.k8s.api.",
     };
-    format!("{prefix}{short}")
+    format!("{prefix}{table_name}")
 }
 
 /// The OpenAPI name of a kind: `io.k8s.api.core.v1.Pod`. Custom resources use the reversed group, as upstream:

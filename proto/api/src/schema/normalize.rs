@@ -35,7 +35,7 @@ fn normalized_object(def: &TypeDef, map: &Map, before: &Value) -> Option<Map> {
         let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
         let normalized = normalized_value(&field.shape, value, &before[key]);
         let is_absent = value.is_null() || counts_as_absent(field, normalized.as_ref().unwrap_or(value));
-        let replacement = if is_absent { absent(field) } else { normalized };
+        let replacement = if is_absent { absent_value(field) } else { normalized };
         match replacement {
             Some(Value::Null) if value.is_null() => {}
             Some(new) => {
@@ -50,7 +50,7 @@ fn normalized_object(def: &TypeDef, map: &Map, before: &Value) -> Option<Map> {
 
     for field in def.fields.iter().filter(|field| matches!(field.absent, Absent::Zero | Absent::Null)) {
         if !map.contains_key(&field.name) {
-            let member = absent(field).map(|instead| (field.name.to_string(), instead));
+            let member = absent_value(field).map(|placeholder| (field.name.to_string(), placeholder));
             changed.get_or_insert_with(|| map.clone()).extend(member);
         }
     }
@@ -69,7 +69,7 @@ fn counts_as_absent(field: &Field, value: &Value) -> bool {
 }
 
 /// The serialized value of an absent field, if any.
-fn absent(field: &Field) -> Option<Value> {
+fn absent_value(field: &Field) -> Option<Value> {
     match &field.absent {
         Absent::Zero => Some(zero(&field.shape)),
         Absent::Null => Some(Value::Null),
@@ -117,9 +117,9 @@ fn normalized_value(shape: &Shape, value: &Value, before: &Value) -> Option<Valu
         (Shape::Object(def), Value::Object(map)) => return normalized_object(def.get(), map, before).map(Value::from),
         (Shape::List(list), Value::Array(items)) => {
             let mut changed: Option<Vec<Value>> = None;
-            for (at, item) in items.iter().enumerate() {
-                if let Some(item) = normalized_item(&list.item, item, &before[at]) {
-                    changed.get_or_insert_with(|| items.clone())[at] = item;
+            for (index, item) in items.iter().enumerate() {
+                if let Some(item) = normalized_item(&list.item, item, &before[index]) {
+                    changed.get_or_insert_with(|| items.clone())[index] = item;
                 }
             }
             return changed.map(Value::Array);

@@ -13,20 +13,20 @@ pub(super) struct Table {
 pub(super) fn parse(text: &'static str) -> Table {
     let mut by_name = HashMap::new();
     for line in text.lines() {
-        if let Some(head) = line.strip_prefix('@') {
+        if let Some(header) = line.strip_prefix('@') {
             let index = u16::try_from(by_name.len()).expect("fewer than 65536 types");
-            by_name.insert(head.split(' ').next().unwrap_or(head), index);
+            by_name.insert(header.split(' ').next().unwrap_or(header), index);
         }
     }
 
     let mut types: Vec<TypeDef> = Vec::with_capacity(by_name.len());
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix('@') {
-            Some(head) => {
-                let (name, flags) = head.split_once(' ').unwrap_or((head, ""));
+            Some(header) => {
+                let (name, flags) = header.split_once(' ').unwrap_or((header, ""));
                 types.push(TypeDef { name: name.into(), atomic: flags == "atomic", ..TypeDef::default() });
             }
-            None => types.last_mut().expect("a type before its fields").fields.push(field(line, &by_name)),
+            None => types.last_mut().expect("a type before its fields").fields.push(parse_field(line, &by_name)),
         }
     }
 
@@ -36,13 +36,13 @@ pub(super) fn parse(text: &'static str) -> Table {
     Table { types: types.into_iter().map(Arc::new).collect(), by_name }
 }
 
-fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
+fn parse_field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
     let mut tokens = line.split(' ');
     let name = tokens.next().unwrap_or_default();
     let shape_text = tokens.next().unwrap_or_default();
-    let mut out = Field {
+    let mut field = Field {
         name: name.into(),
-        shape: shape(shape_text, by_name),
+        shape: parse_shape(shape_text, by_name),
         required: false,
         absent: Absent::Omitted,
         retain_keys: false,
@@ -52,22 +52,22 @@ fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
     for token in tokens {
         let (key, value) = token.split_once('=').unwrap_or((token, ""));
         match key {
-            "req" => out.required = true,
-            "zero" => out.absent = Absent::Zero,
-            "opt" => out.absent = Absent::Optional,
-            "null" => out.absent = Absent::Null,
-            "default" => out.absent = Absent::Default(skiff_json::from_str(value).expect("a default is JSON")),
-            "retain" => out.retain_keys = true,
-            "replace" => out.replaces = true,
-            _ => set_merge(&mut out.shape, key, value),
+            "req" => field.required = true,
+            "zero" => field.absent = Absent::Zero,
+            "opt" => field.absent = Absent::Optional,
+            "null" => field.absent = Absent::Null,
+            "default" => field.absent = Absent::Default(skiff_json::from_str(value).expect("a default is JSON")),
+            "retain" => field.retain_keys = true,
+            "replace" => field.replaces = true,
+            _ => set_merge(&mut field.shape, key, value),
         }
     }
 
     // A required pointer field is serialized as null when absent.
-    if out.required && out.absent == Absent::Omitted {
-        out.absent = Absent::Null;
+    if field.required && field.absent == Absent::Omitted {
+        field.absent = Absent::Null;
     }
-    out
+    field
 }
 
 fn set_merge(shape: &mut Shape, key: &str, value: &'static str) {
@@ -83,14 +83,14 @@ fn set_merge(shape: &mut Shape, key: &str, value: &'static str) {
     }
 }
 
-fn shape(text: &'static str, by_name: &HashMap<&'static str, u16>) -> Shape {
+fn parse_shape(text: &'static str, by_name: &HashMap<&'static str, u16>) -> Shape {
     if let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         let ownership = ListOwnership::Atomic;
         let merge = ListMerge::Replace;
-        return Shape::List(Box::new(ListShape { item: shape(inner, by_name), ownership, merge }));
+        return Shape::List(Box::new(ListShape { item: parse_shape(inner, by_name), ownership, merge }));
     }
     if let Some(inner) = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
-        return Shape::Map(Box::new(MapShape { value: shape(inner, by_name), atomic: false, drops_null: false }));
+        return Shape::Map(Box::new(MapShape { value: parse_shape(inner, by_name), atomic: false, drops_null: false }));
     }
 
     match text {

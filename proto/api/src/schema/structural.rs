@@ -46,8 +46,8 @@ impl TypeDef {
             Absent::Preserved { default, .. } => default.as_ref(),
             _ => None,
         };
-        let found = object.get(*name).filter(|value| !value.is_null()).or(default)?;
-        if rest.is_empty() { Some(found) } else { field.shape.object()?.value_at(found, rest) }
+        let member = object.get(*name).filter(|value| !value.is_null()).or(default)?;
+        if rest.is_empty() { Some(member) } else { field.shape.object()?.value_at(member, rest) }
     }
 
     /// Applies schema defaults to missing fields. Null counts as missing unless the field is nullable. Idempotent.
@@ -150,9 +150,10 @@ fn object(schema: &Value, path: &str, depth: usize) -> Result<TypeDef, NotStruct
         ..TypeDef::default()
     };
 
-    for (name, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-        let shape = shape(inner, &format!("{path}.properties.{name}"), depth + 1)?;
-        let absent = Absent::Preserved { default: inner.get("default").cloned(), nullable: flag(inner, "nullable") };
+    for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
+        let shape = shape(property, &format!("{path}.properties.{name}"), depth + 1)?;
+        let absent =
+            Absent::Preserved { default: property.get("default").cloned(), nullable: flag(property, "nullable") };
         let mut field = field(name.clone(), shape, absent);
         field.required = required.contains(&name.as_str());
         def.fields.push(field);
@@ -192,10 +193,10 @@ fn shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructura
 
 fn object_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructural> {
     match schema.get("additionalProperties") {
-        Some(inner @ Value::Object(_)) => {
-            let value = shape(inner, &format!("{path}.additionalProperties"), depth + 1)?;
+        Some(value_schema @ Value::Object(_)) => {
+            let value = shape(value_schema, &format!("{path}.additionalProperties"), depth + 1)?;
             let is_atomic = text(schema, "x-kubernetes-map-type") == "atomic";
-            Ok(Shape::Map(Box::new(MapShape { value, atomic: is_atomic, drops_null: !flag(inner, "nullable") })))
+            Ok(Shape::Map(Box::new(MapShape { value, atomic: is_atomic, drops_null: !flag(value_schema, "nullable") })))
         }
         Some(Value::Bool(true)) => {
             Ok(Shape::Map(Box::new(MapShape { value: Shape::Any, atomic: false, drops_null: false })))

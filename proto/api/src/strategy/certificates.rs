@@ -22,15 +22,16 @@ pub(crate) fn approval(new: &mut Value, old: &Value) {
 
 /// A status update cannot add or remove approval conditions.
 pub(crate) fn status(new: &mut Value, old: &Value) {
-    let is_verdict = |condition: &Value| APPROVAL_CONDITIONS.contains(&meta::str_at(condition, &["type"]));
-    let mut verdicts = meta::list_at(old, &["status", "conditions"]).iter().filter(|condition| is_verdict(condition));
-    let sent = meta::list_at(new, &["status", "conditions"]).iter();
+    let is_approval = |condition: &Value| APPROVAL_CONDITIONS.contains(&meta::str_at(condition, &["type"]));
+    let mut old_approvals =
+        meta::list_at(old, &["status", "conditions"]).iter().filter(|condition| is_approval(condition));
+    let requested = meta::list_at(new, &["status", "conditions"]).iter();
     // Approval conditions stay at the positions where the client sent them.
-    let mut conditions: Vec<Value> = sent
-        .filter_map(|condition| if is_verdict(condition) { verdicts.next() } else { Some(condition) })
+    let mut conditions: Vec<Value> = requested
+        .filter_map(|condition| if is_approval(condition) { old_approvals.next() } else { Some(condition) })
         .cloned()
         .collect();
-    conditions.extend(verdicts.cloned());
+    conditions.extend(old_approvals.cloned());
 
     if !conditions.is_empty() {
         super::set_member(new, "status", "conditions", Some(json!(conditions)));

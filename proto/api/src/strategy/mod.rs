@@ -75,44 +75,44 @@ pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
 
 /// Restores everything in a pod except pod and container resources (`resize`).
 pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
-    let sent = std::mem::replace(new, old.clone());
-    set_member(new, "spec", "resources", meta::at(&sent, &["spec", "resources"]).cloned());
+    let request = std::mem::replace(new, old.clone());
+    set_member(new, "spec", "resources", meta::at(&request, &["spec", "resources"]).cloned());
 
-    for list in ["containers", "initContainers"] {
-        let wanted = meta::list_at(&sent, &["spec", list]);
+    for list_key in ["containers", "initContainers"] {
+        let requested_containers = meta::list_at(&request, &["spec", list_key]);
         // Validation rejects a changed container list, so it must see the change.
-        if wanted.len() != meta::list_at(old, &["spec", list]).len() {
-            set_or_remove(new, "spec", sent.get("spec").cloned());
+        if requested_containers.len() != meta::list_at(old, &["spec", list_key]).len() {
+            set_or_remove(new, "spec", request.get("spec").cloned());
             break;
         }
-        let containers = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
-        for (container, wanted) in containers.into_iter().flatten().zip(wanted) {
+        let containers = new.pointer_mut(&format!("/spec/{list_key}")).and_then(Value::as_array_mut);
+        for (container, requested) in containers.into_iter().flatten().zip(requested_containers) {
             for key in ["name", "resources", "resizePolicy"] {
-                set_or_remove(container, key, wanted.get(key).cloned());
+                set_or_remove(container, key, requested.get(key).cloned());
             }
         }
     }
 
-    finish_pod_part(kind, new, &sent, old);
+    finish_pod_subresource(kind, new, &request, old);
 }
 
 /// Restores everything in a pod except its ephemeral containers.
 pub fn prepare_for_ephemeral_containers(kind: &Kind, new: &mut Value, old: &Value) {
-    let sent = std::mem::replace(new, old.clone());
-    set_member(new, "spec", "ephemeralContainers", meta::at(&sent, &["spec", "ephemeralContainers"]).cloned());
-    finish_pod_part(kind, new, &sent, old);
+    let request = std::mem::replace(new, old.clone());
+    set_member(new, "spec", "ephemeralContainers", meta::at(&request, &["spec", "ephemeralContainers"]).cloned());
+    finish_pod_subresource(kind, new, &request, old);
 }
 
 /// Completes a pod subresource write: copies the request's version and managers, and increments `generation` if the
 /// spec changed.
-fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
+fn finish_pod_subresource(kind: &Kind, new: &mut Value, request: &Value, old: &Value) {
     for key in ["uid", "generateName", "deletionGracePeriodSeconds"] {
-        if let Some(value) = meta::at(sent, &["metadata", key]) {
+        if let Some(value) = meta::at(request, &["metadata", key]) {
             meta::set(new, key, value.clone());
         }
     }
     for key in ["resourceVersion", "managedFields"] {
-        match meta::at(sent, &["metadata", key]).cloned() {
+        match meta::at(request, &["metadata", key]).cloned() {
             Some(value) => meta::set(new, key, value),
             None => meta::unset(new, key),
         }
@@ -130,16 +130,16 @@ pub fn grace_period(kind: &Kind, object: &Value, requested: Option<i64>) -> i64 
 }
 
 /// Whether a change increments `generation`.
-fn bumps_generation(counted: Generation, new: &Value, old: &Value) -> bool {
-    match counted {
+fn bumps_generation(generation: Generation, new: &Value, old: &Value) -> bool {
+    match generation {
         Generation::Uncounted => false,
-        Generation::Of(places) => places.iter().any(|path| part(new, path) != part(old, path)),
+        Generation::Of(paths) => paths.iter().any(|path| value_at(new, path) != value_at(old, path)),
         Generation::Intent => !meta::equal_except(new, old, NON_SPEC_FIELDS),
         Generation::Content => !meta::equal_except(new, old, &["apiVersion", "kind", "metadata"]),
     }
 }
 
-fn part<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+fn value_at<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(object, |parent, key| parent.get(key))
 }
 
@@ -174,7 +174,7 @@ pub(crate) fn keep_metadata(new: &mut Value, old: &Value, fields: &[&str]) {
 
 pub(crate) fn add_to_list(object: &mut Value, path: &[&str; 2], item: &str) {
     let mut list = meta::list_at(object, path).to_vec();
-    if !list.iter().any(|have| have == item) {
+    if !list.iter().any(|existing| existing == item) {
         list.push(item.into());
         set_member(object, path[0], path[1], Some(Value::Array(list)));
     }

@@ -43,25 +43,22 @@ pub(crate) fn profile_of_annotation(annotation: &str) -> Option<Value> {
 /// A container without an AppArmor profile gets the one of its annotation, unless the pod has the same.
 fn copy_app_armor_annotations(object: &mut Value) {
     const FIELD: [&str; 2] = ["securityContext", "appArmorProfile"];
-    let Some(annotations) = meta::annotations(object)
-        .filter(|annotations| annotations.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX)))
-        .cloned()
-    else {
+    let has_app_armor = |annotations: &Map| annotations.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX));
+    let Some(annotations) = meta::annotations(object).filter(|annotations| has_app_armor(annotations)).cloned() else {
         return;
     };
     if meta::str_at(object, &["spec", "os", "name"]) == "windows" {
         return;
     }
 
-    let of_pod = object.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
+    let pod_profile = object.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in object.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let annotation = annotations.get(&format!("{APP_ARMOR_PREFIX}{}", meta::str_at(container, &["name"])));
-            let profile = annotation
-                .and_then(Value::as_str)
-                .filter(|text| *text != "localhost/" && text.trim() == *text)
-                .and_then(profile_of_annotation);
-            if profile.is_some() && profile != of_pod && meta::at(container, &FIELD).is_none() {
+            let well_formed =
+                annotation.and_then(Value::as_str).filter(|text| *text != "localhost/" && text.trim() == *text);
+            let profile = well_formed.and_then(profile_of_annotation);
+            if profile.is_some() && profile != pod_profile && meta::at(container, &FIELD).is_none() {
                 super::set_member(container, FIELD[0], FIELD[1], profile);
             }
         }

@@ -18,7 +18,7 @@ pub(crate) const COLUMNS: [Spec; 8] = [
 ];
 
 pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let state = State::of(pod);
+    let state = PodSummary::of(pod);
     let mut restarts = state.restarts.count.to_string();
     if state.restarts.count != 0
         && let Some(last_restart) = state.restarts.last
@@ -50,8 +50,8 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return NONE.into();
     }
-    let holds = gates.iter().filter(|gate| condition_is_true(pod, meta::str_at(gate, &["conditionType"]))).count();
-    format!("{holds}/{}", gates.len())
+    let satisfied = gates.iter().filter(|gate| condition_is_true(pod, meta::str_at(gate, &["conditionType"]))).count();
+    format!("{satisfied}/{}", gates.len())
 }
 
 fn condition_is_true(pod: &Value, name: &str) -> bool {
@@ -73,45 +73,45 @@ impl Restarts {
     }
 }
 
-struct State {
+struct PodSummary {
     summary: String,
     ready: usize,
     total: usize,
     restarts: Restarts,
 }
 
-impl State {
-    fn of(pod: &Value) -> State {
+impl PodSummary {
+    fn of(pod: &Value) -> PodSummary {
         let phase = meta::str_at(pod, &["status", "phase"]);
         let reason = meta::str_at(pod, &["status", "reason"]);
         let mut summary = if reason.is_empty() { phase } else { reason }.to_string();
-        let gated = |condition: &Value| {
+        let is_gated = |condition: &Value| {
             meta::str_at(condition, &["type"]) == "PodScheduled"
                 && meta::str_at(condition, &["reason"]) == "SchedulingGated"
         };
-        if meta::list_at(pod, &["status", "conditions"]).iter().any(gated) {
+        if meta::list_at(pod, &["status", "conditions"]).iter().any(is_gated) {
             summary = "SchedulingGated".into();
         }
 
         let init_specs = meta::list_at(pod, &["spec", "initContainers"]);
-        let sidecar = |name: &str| {
-            let found = init_specs.iter().find(|container| meta::str_at(container, &["name"]) == name);
-            found.is_some_and(|container| meta::str_at(container, &["restartPolicy"]) == "Always")
+        let is_sidecar = |name: &str| {
+            let spec = init_specs.iter().find(|container| meta::str_at(container, &["name"]) == name);
+            spec.is_some_and(|container| meta::str_at(container, &["restartPolicy"]) == "Always")
         };
-        let sidecars =
+        let sidecar_count =
             init_specs.iter().filter(|container| meta::str_at(container, &["restartPolicy"]) == "Always").count();
-        let mut state = State {
+        let mut state = PodSummary {
             summary,
             ready: 0,
-            total: meta::list_at(pod, &["spec", "containers"]).len() + sidecars,
+            total: meta::list_at(pod, &["spec", "containers"]).len() + sidecar_count,
             restarts: Restarts::default(),
         };
 
-        let mut of_sidecars = Restarts::default();
-        let initializing = state.initialize(pod, init_specs.len(), sidecar, &mut of_sidecars);
-        if !initializing || condition_is_true(pod, "Initialized") {
-            state.restarts = of_sidecars;
-            state.run(pod);
+        let mut sidecar_restarts = Restarts::default();
+        let is_initializing = state.add_init_containers(pod, init_specs.len(), is_sidecar, &mut sidecar_restarts);
+        if !is_initializing || condition_is_true(pod, "Initialized") {
+            state.restarts = sidecar_restarts;
+            state.add_containers(pod);
         }
 
         if let Some(suspicion) = skiff_types::suspicion::label(pod).filter(|_| !matches!(phase, "Succeeded" | "Failed"))
@@ -129,34 +129,36 @@ impl State {
     }
 
     /// Processes the init containers. Returns true if the pod is waiting for one of them.
-    fn initialize(
+    fn add_init_containers(
         &mut self,
         pod: &Value,
-        count: usize,
-        sidecar: impl Fn(&str) -> bool,
-        of_sidecars: &mut Restarts,
+        init_count: usize,
+        is_sidecar: impl Fn(&str) -> bool,
+        sidecar_restarts: &mut Restarts,
     ) -> bool {
         for (i, status) in meta::list_at(pod, &["status", "initContainerStatuses"]).iter().enumerate() {
             self.restarts.add(status);
-            let restartable = sidecar(meta::str_at(status, &["name"]));
-            if restartable {
-                of_sidecars.add(status);
+            let is_restartable = is_sidecar(meta::str_at(status, &["name"]));
+            if is_restartable {
+                sidecar_restarts.add(status);
             }
 
             let terminated = meta::at(status, &["state", "terminated"]);
-            let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
+            let waiting_reason = meta::str_at(status, &["state", "waiting", "reason"]);
             if terminated.is_some_and(|terminated| number(terminated, &["exitCode"]) == 0) {
                 continue;
             }
-            if restartable && meta::bool_at(status, &["started"]) {
+            if is_restartable && meta::bool_at(status, &["started"]) {
                 self.ready += usize::from(meta::bool_at(status, &["ready"]));
                 continue;
             }
 
             self.summary = match terminated {
                 Some(terminated) => format!("Init:{}", termination_reason(terminated)),
-                None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
-                None => format!("Init:{i}/{count}"),
+                None if !waiting_reason.is_empty() && waiting_reason != "PodInitializing" => {
+                    format!("Init:{waiting_reason}")
+                }
+                None => format!("Init:{i}/{init_count}"),
             };
             return true;
         }
@@ -164,13 +166,13 @@ impl State {
     }
 
     /// Processes the containers. The first one that is waiting or terminated determines the status.
-    fn run(&mut self, pod: &Value) {
+    fn add_containers(&mut self, pod: &Value) {
         let mut is_running = false;
         for status in meta::list_at(pod, &["status", "containerStatuses"]).iter().rev() {
             self.restarts.add(status);
-            let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
-            if !waiting.is_empty() {
-                self.summary = waiting.to_string();
+            let waiting_reason = meta::str_at(status, &["state", "waiting", "reason"]);
+            if !waiting_reason.is_empty() {
+                self.summary = waiting_reason.to_string();
             } else if let Some(terminated) = meta::at(status, &["state", "terminated"]) {
                 self.summary = termination_reason(terminated);
             } else if meta::bool_at(status, &["ready"]) && meta::at(status, &["state", "running"]).is_some() {

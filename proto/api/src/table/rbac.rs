@@ -19,13 +19,13 @@ pub(crate) fn binding(object: &Value, now: Timestamp) -> Vec<Value> {
     let subjects = |kind: &str| {
         let subjects =
             meta::list_at(object, &["subjects"]).iter().filter(|subject| meta::str_at(subject, &["kind"]) == kind);
-        let named = subjects.map(|subject| match kind {
+        let names = subjects.map(|subject| match kind {
             "ServiceAccount" => {
                 format!("{}/{}", meta::str_at(subject, &["namespace"]), meta::str_at(subject, &["name"]))
             }
             _ => meta::str_at(subject, &["name"]).to_string(),
         });
-        Value::from(named.collect::<Vec<_>>().join(", "))
+        Value::from(names.collect::<Vec<_>>().join(", "))
     };
     vec![role.into(), age(object, now), subjects("User"), subjects("Group"), subjects("ServiceAccount")]
 }

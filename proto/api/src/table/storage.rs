@@ -7,7 +7,7 @@ use skiff_types::quantity::Quantity;
 
 pub(crate) fn access_modes(object: &Value, path: &[&str]) -> Value {
     let modes = meta::list_at(object, path).iter().filter_map(Value::as_str);
-    let short = |mode| match mode {
+    let abbreviate = |mode| match mode {
         "ReadWriteOnce" => "RWO",
         "ReadOnlyMany" => "ROX",
         "ReadWriteMany" => "RWX",
@@ -16,7 +16,7 @@ pub(crate) fn access_modes(object: &Value, path: &[&str]) -> Value {
     };
 
     let mut abbreviations: Vec<&str> = Vec::new();
-    for mode in modes.map(short) {
+    for mode in modes.map(abbreviate) {
         if !abbreviations.contains(&mode) {
             abbreviations.push(mode);
         }

@@ -26,9 +26,9 @@ const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 fn policy(errors: &mut Errors, spec: &Value, path: &Path) -> Declarations<'static> {
     required_one_of(errors, spec, "failurePolicy", path, &["Fail", "Ignore"]);
 
-    let mut names = policy_declarations();
+    let mut declarations = policy_declarations();
     if let Some(kind) = some(spec, "paramKind") {
-        names.push(("params".into(), Type::Dyn));
+        declarations.push(("params".into(), Type::Dyn));
         param_kind(errors, kind, &path.child("paramKind"));
     }
 
@@ -43,15 +43,15 @@ fn policy(errors: &mut Errors, spec: &Value, path: &Path) -> Declarations<'stati
         }
     }
 
-    conditions(errors, list(spec, "matchConditions"), &names, &path.child("matchConditions"));
-    variables(errors, list(spec, "variables"), &mut names, &path.child("variables"));
-    names
+    conditions(errors, list(spec, "matchConditions"), &declarations, &path.child("matchConditions"));
+    variables(errors, list(spec, "variables"), &mut declarations, &path.child("variables"));
+    declarations
 }
 
 pub(crate) fn validating(errors: &mut Errors, object: &Value) {
     let path = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let names = policy(errors, spec, &path);
+    let declarations = policy(errors, spec, &path);
 
     let validations = list(spec, "validations");
     let annotations = list(spec, "auditAnnotations");
@@ -62,7 +62,7 @@ pub(crate) fn validating(errors: &mut Errors, object: &Value) {
         }
     }
     for (i, entry) in validations.iter().enumerate() {
-        validation(errors, entry, &names, &path.child("validations").index(i));
+        validation(errors, entry, &declarations, &path.child("validations").index(i));
     }
 
     if annotations.len() > ANNOTATIONS_MAX {
@@ -82,15 +82,15 @@ pub(crate) fn validating(errors: &mut Errors, object: &Value) {
             names::qualified_name(&format!("{name}/{key}")),
         );
 
-        let at_value = annotation_path.child("valueExpression");
+        let value_path = annotation_path.child("valueExpression");
         let value = text(annotation, "valueExpression");
         if value.trim().is_empty() {
-            errors.push(FieldError::required(at_value, "valueExpression is not specified"));
+            errors.push(FieldError::required(value_path, "valueExpression is not specified"));
         } else if value.trim().len() > ANNOTATION_BYTES_MAX {
             let detail = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
-            errors.push(FieldError::required(at_value, detail));
+            errors.push(FieldError::required(value_path, detail));
         } else {
-            expression(errors, value, &names, ExpectedType::TextOrNull, &at_value);
+            expression(errors, value, &declarations, ExpectedType::TextOrNull, &value_path);
         }
 
         if !keys.insert(key) {
@@ -102,7 +102,7 @@ pub(crate) fn validating(errors: &mut Errors, object: &Value) {
 pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
     let path = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let names = policy(errors, spec, &path);
+    let declarations = policy(errors, spec, &path);
     required_one_of(errors, spec, "reinvocationPolicy", &path, &["IfNeeded", "Never"]);
     mutable_operations(errors, spec, "matchConstraints");
 
@@ -112,7 +112,7 @@ pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
     }
     for (i, mutation) in mutations.iter().enumerate() {
         let mutation_path = path.child("mutations").index(i);
-        let (patch_field, other, expected_type) = match text(mutation, "patchType") {
+        let (patch_field, other_field, expected_type) = match text(mutation, "patchType") {
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ExpectedType::Object),
             "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpectedType::JsonPatch),
             _ => {
@@ -122,11 +122,11 @@ pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
         };
 
         let patch_type = text(mutation, "patchType");
-        if some(mutation, other).is_some() {
+        if some(mutation, other_field).is_some() {
             let detail = format!("must not be specified when patchType is {patch_type}");
-            errors.push(FieldError::invalid(mutation_path.child(other), mutation[other].clone(), detail));
+            errors.push(FieldError::invalid(mutation_path.child(other_field), mutation[other_field].clone(), detail));
         }
-        let Some(part) = some(mutation, patch_field) else {
+        let Some(patch) = some(mutation, patch_field) else {
             errors.push(FieldError::required(
                 mutation_path.child(patch_field),
                 format!("must be specified when patchType is {patch_type}"),
@@ -135,11 +135,11 @@ pub(crate) fn mutating(errors: &mut Errors, object: &Value) {
         };
 
         let expression_path = mutation_path.child(patch_field).child("expression");
-        match text(part, "expression") {
+        match text(patch, "expression") {
             empty if empty.trim().is_empty() => {
                 errors.push(FieldError::required(expression_path, "expression is not specified"))
             }
-            source => expression(errors, source, &names, expected_type, &expression_path),
+            source => expression(errors, source, &declarations, expected_type, &expression_path),
         }
     }
 }
@@ -163,9 +163,10 @@ pub(crate) fn policy_status(errors: &mut Errors, object: &Value) {
         required_formatted(errors, warning, "fieldRef", &warning_path, |path| {
             // These may be part of a name, but cannot start the path or follow a recursive descent.
             const INNER: [char; 4] = ['/', ':', '*', '%'];
-            let is_path = path.chars().all(|character| {
+            let is_allowed = |character: char| {
                 character.is_alphanumeric() || "._-[] ".contains(character) || INNER.contains(&character)
-            }) && !path.split("..").any(|part| part.starts_with(INNER));
+            };
+            let is_path = path.chars().all(is_allowed) && !path.split("..").any(|part| part.starts_with(INNER));
             if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
         });
     }
@@ -269,8 +270,8 @@ fn wildcards(errors: &mut Errors, resources: &[Value], path: &Path) {
     let names: Vec<&str> = resources.iter().map(|entry| entry.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
     for (i, resource) in names.iter().enumerate() {
-        let Some((parent, sub)) = resource.split_once('/') else { continue };
-        for covering in [format!("{parent}/*"), format!("*/{sub}")] {
+        let Some((parent, subresource)) = resource.split_once('/') else { continue };
+        for covering in [format!("{parent}/*"), format!("*/{subresource}")] {
             if seen.contains(covering.as_str()) {
                 let detail = format!("if '{covering}' is present, must not specify {resource}");
                 errors.push(FieldError::invalid(path.index(i), *resource, detail));
@@ -293,7 +294,7 @@ fn wildcards(errors: &mut Errors, resources: &[Value], path: &Path) {
 }
 
 /// Validates the match conditions of a policy or webhook against the given variables.
-pub(crate) fn conditions(errors: &mut Errors, conditions: &[Value], names: &Declarations<'_>, path: &Path) {
+pub(crate) fn conditions(errors: &mut Errors, conditions: &[Value], declarations: &Declarations<'_>, path: &Path) {
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
@@ -303,7 +304,7 @@ pub(crate) fn conditions(errors: &mut Errors, conditions: &[Value], names: &Decl
         let name = text(condition, "name");
         match text(condition, "expression").trim() {
             "" => errors.push(FieldError::required(condition_path.child("expression"), "")),
-            source => expression(errors, source, names, ExpectedType::Bool, &condition_path.child("expression")),
+            source => expression(errors, source, declarations, ExpectedType::Bool, &condition_path.child("expression")),
         }
         if required(errors, condition, "name", &condition_path) {
             invalid_all(errors, &condition_path.child("name"), name, names::qualified_name(name));
@@ -314,16 +315,16 @@ pub(crate) fn conditions(errors: &mut Errors, conditions: &[Value], names: &Decl
     }
 }
 
-fn variables(errors: &mut Errors, variables: &[Value], names: &mut Declarations<'_>, path: &Path) {
+fn variables(errors: &mut Errors, variables: &[Value], declarations: &mut Declarations<'_>, path: &Path) {
     let mut seen = HashSet::new();
     for (i, variable) in variables.iter().enumerate() {
         let variable_path = path.index(i);
         let name = text(variable, "name");
-        let is_name = !name.starts_with(|character: char| character.is_ascii_digit())
+        let is_identifier = !name.starts_with(|character: char| character.is_ascii_digit())
             && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
         if name.trim().is_empty() {
             errors.push(FieldError::required(variable_path.child("name"), "name is not specified"));
-        } else if !is_name {
+        } else if !is_identifier {
             errors.push(FieldError::invalid(variable_path.child("name"), name, "name is not a valid CEL identifier"));
         } else if !seen.insert(name) {
             errors.push(FieldError::duplicate(variable_path.child("name"), name));
@@ -334,7 +335,7 @@ fn variables(errors: &mut Errors, variables: &[Value], names: &mut Declarations<
                 errors.push(FieldError::required(variable_path.child("expression"), "expression is not specified"));
             }
             source => {
-                if let Some(error) = add_variable(names, name, source) {
+                if let Some(error) = add_variable(declarations, name, source) {
                     errors.push(FieldError::invalid(variable_path.child("expression"), source, error));
                 }
             }
@@ -342,12 +343,12 @@ fn variables(errors: &mut Errors, variables: &[Value], names: &mut Declarations<
     }
 }
 
-fn validation(errors: &mut Errors, validation: &Value, names: &Declarations<'_>, path: &Path) {
+fn validation(errors: &mut Errors, validation: &Value, declarations: &Declarations<'_>, path: &Path) {
     match text(validation, "expression") {
         empty if empty.trim().is_empty() => {
             errors.push(FieldError::required(path.child("expression"), "expression is not specified"));
         }
-        source => expression(errors, source, names, ExpectedType::Bool, &path.child("expression")),
+        source => expression(errors, source, declarations, ExpectedType::Bool, &path.child("expression")),
     }
 
     match text(validation, "messageExpression") {
@@ -357,8 +358,9 @@ fn validation(errors: &mut Errors, validation: &Value, names: &Declarations<'_>,
             errors.push(FieldError::invalid(path.child("messageExpression"), blank, detail));
         }
         source => {
-            let names = names.iter().filter(|(name, _)| !name.starts_with("authorizer")).cloned().collect();
-            expression(errors, source, &names, ExpectedType::Text, &path.child("messageExpression"));
+            let declarations =
+                declarations.iter().filter(|(name, _)| !name.starts_with("authorizer")).cloned().collect();
+            expression(errors, source, &declarations, ExpectedType::Text, &path.child("messageExpression"));
         }
     }
 
@@ -371,8 +373,14 @@ fn validation(errors: &mut Errors, validation: &Value, names: &Declarations<'_>,
     one_of_if_set(errors, validation, "reason", path, &REASONS);
 }
 
-fn expression(errors: &mut Errors, text: &str, names: &Declarations<'_>, form: ExpectedType, path: &Path) {
-    if let Some(error) = compile_error(text, names, form) {
+fn expression(
+    errors: &mut Errors,
+    text: &str,
+    declarations: &Declarations<'_>,
+    expected_type: ExpectedType,
+    path: &Path,
+) {
+    if let Some(error) = compile_error(text, declarations, expected_type) {
         errors.push(FieldError::invalid(path, text, error));
     }
 }

@@ -49,12 +49,12 @@ pub(crate) fn all(errors: &mut Errors, object: &Value) {
 }
 
 /// The decoded size of `caBundle`.
-fn ca_bytes(spec: &Value) -> usize {
+fn ca_bundle_len(spec: &Value) -> usize {
     skiff_types::base64::decode(text(spec, "caBundle")).map_or(0, |bytes| bytes.len())
 }
 
 fn local(errors: &mut Errors, spec: &Value, path: &Path) {
-    if let bytes @ 1.. = ca_bytes(spec) {
+    if let bytes @ 1.. = ca_bundle_len(spec) {
         let detail = "local APIServices may not have a caBundle";
         errors.push(FieldError::invalid(path.child("caBundle"), format!("{bytes} bytes"), detail));
     }
@@ -79,7 +79,7 @@ fn remote(errors: &mut Errors, spec: &Value, service: &Value, path: &Path) {
         errors.push(FieldError::invalid(service_path.child("port"), port, detail));
     }
 
-    if flag(spec, "insecureSkipTLSVerify") && ca_bytes(spec) > 0 {
+    if flag(spec, "insecureSkipTLSVerify") && ca_bundle_len(spec) > 0 {
         let detail = "may not be true if caBundle is present";
         errors.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
     }

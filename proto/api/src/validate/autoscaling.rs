@@ -53,8 +53,8 @@ pub(crate) fn autoscaler(errors: &mut Errors, object: &Value) {
         ));
     }
 
-    let is_off_pod = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
-    if min == Some(0) && !list(spec, "metrics").iter().any(is_off_pod) {
+    let supports_scale_to_zero = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
+    if min == Some(0) && !list(spec, "metrics").iter().any(supports_scale_to_zero) {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(FieldError::forbidden(path.child("metrics"), detail));
     }
@@ -88,23 +88,23 @@ fn source(errors: &mut Errors, metric: &Value, path: &Path) {
     if kind.is_empty() {
         errors.push(FieldError::required(path.child("type"), "must specify a metric source type"));
     }
-    let known = SOURCES.iter().find(|(name, _)| *name == kind);
-    if known.is_none() {
+    let source_type = SOURCES.iter().find(|(name, _)| *name == kind);
+    if source_type.is_none() {
         errors.push(FieldError::not_supported(path.child("type"), kind, &SOURCES.map(|(name, _)| name)));
     }
 
-    let expected_field = known.map(|(_, field)| *field);
-    let present: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
+    let expected_field = source_type.map(|(_, field)| *field);
+    let present_fields: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
         .into_iter()
         .filter(|key| some(metric, key).is_some())
         .collect();
-    if let Some(first) = present.first() {
+    if let Some(first) = present_fields.first() {
         metric_source(errors, first, &metric[first], &path.child(first));
     }
-    if let Some(missing) = expected_field.filter(|field| !present.contains(field)) {
+    if let Some(missing) = expected_field.filter(|field| !present_fields.contains(field)) {
         errors.push(FieldError::required(path.child(missing), "must populate information for the given metric source"));
     }
-    for other in present.iter().filter(|key| present.len() > 1 && Some(**key) != expected_field) {
+    for other in present_fields.iter().filter(|key| present_fields.len() > 1 && Some(**key) != expected_field) {
         errors.push(FieldError::forbidden(path.child(other), "must populate the given metric source only"));
     }
 }
@@ -186,8 +186,8 @@ fn metric_target(errors: &mut Errors, target: &Value, path: &Path) {
             errors.push(FieldError::invalid(path.child(key), raw.clone(), "must be positive"));
         }
     }
-    if let Some(share) = int(target, "averageUtilization").filter(|share| *share < 1) {
-        errors.push(FieldError::invalid(path.child("averageUtilization"), share, "must be greater than 0"));
+    if let Some(utilization) = int(target, "averageUtilization").filter(|utilization| *utilization < 1) {
+        errors.push(FieldError::invalid(path.child("averageUtilization"), utilization, "must be greater than 0"));
     }
 }
 

@@ -37,9 +37,9 @@ pub(crate) fn job(errors: &mut Errors, object: &Value) {
     spec_with_selector(errors, spec, &path);
 
     if let Some(completions) = int(spec, "completions").filter(|completions| *completions > 0 && is_indexed(spec)) {
-        let last = format!("{}-{}", meta::name(object), completions - 1);
-        if !names::dns1123_label(&last).is_empty() {
-            let detail = format!("will not able to create pod with invalid DNS label: {last}");
+        let last_pod_name = format!("{}-{}", meta::name(object), completions - 1);
+        if !names::dns1123_label(&last_pod_name).is_empty() {
+            let detail = format!("will not able to create pod with invalid DNS label: {last_pod_name}");
             errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
         }
     }
@@ -62,17 +62,16 @@ fn generated_selector(errors: &mut Errors, object: &Value, spec: &Value, path: &
     for (key, value) in expected {
         match labels.and_then(|labels| labels.get(key)) {
             None => errors.push(FieldError::required(labels_path.key(key), format!("must be '{value}'"))),
-            Some(found) if found != value => {
-                errors.push(FieldError::invalid(labels_path.key(key), found.clone(), format!("must be '{value}'")))
+            Some(actual) if actual != value => {
+                errors.push(FieldError::invalid(labels_path.key(key), actual.clone(), format!("must be '{value}'")))
             }
             Some(_) => {}
         }
     }
 
     let generated_label = |key: &str| expected.iter().find(|(label, _)| *label == key).map(|(_, value)| *value);
-    if parsed_selector(&mut Errors::new(), selector, path)
-        .is_some_and(|selector| !selector.matches_with(generated_label))
-    {
+    let parsed = parsed_selector(&mut Errors::new(), selector, path);
+    if parsed.is_some_and(|selector| !selector.matches_with(generated_label)) {
         errors.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
     }
 }
@@ -88,9 +87,9 @@ fn spec_with_selector(errors: &mut Errors, spec: &Value, path: &Path) {
         Some(selector) => parsed_selector(errors, selector, &path.child("selector")),
     };
     if parsed.is_some_and(|selector| !selector.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
-        let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
+        let labels = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
         let labels_path = path.child("template").child("metadata").child("labels");
-        errors.push(FieldError::invalid(labels_path, found, "`selector` does not match template `labels`"));
+        errors.push(FieldError::invalid(labels_path, labels, "`selector` does not match template `labels`"));
     }
 }
 
@@ -179,11 +178,11 @@ fn completion(errors: &mut Errors, spec: &Value, path: &Path) {
         let detail = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
         errors.push(FieldError::invalid(path.child("parallelism"), parallelism, detail));
     }
-    if let (Some(failed), Some(completions)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
-        && failed > completions
+    if let (Some(max_failed), Some(completions)) = (int(spec, "maxFailedIndexes"), int(spec, "completions"))
+        && max_failed > completions
     {
         let detail = "must be less than or equal to completions";
-        errors.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
+        errors.push(FieldError::invalid(path.child("maxFailedIndexes"), max_failed, detail));
     }
 
     // The status lists the failed indexes and must remain small.
@@ -347,14 +346,14 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
 /// The first and last index of each interval in a list such as `0,2-4`.
 pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
     let mut ranges = Vec::new();
-    let mut last = None;
-    let number = |part: &str| {
+    let mut previous_end = None;
+    let parse_index = |part: &str| {
         let index: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
         if index >= completions { Err(format!("too large index: {part:?}")) } else { Ok(index) }
     };
-    let check_increasing = |before: Option<i64>, current: i64| match before {
-        Some(before) if before >= current => {
-            Err(format!("non-increasing order, previous: {before}, current: {current}"))
+    let check_increasing = |previous: Option<i64>, current: i64| match previous {
+        Some(previous) if previous >= current => {
+            Err(format!("non-increasing order, previous: {previous}, current: {current}"))
         }
         _ => Ok(()),
     };
@@ -368,18 +367,18 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
             ));
         }
 
-        let first = number(parts[0])?;
-        check_increasing(last, first)?;
+        let first = parse_index(parts[0])?;
+        check_increasing(previous_end, first)?;
         let end = match parts.get(1) {
             Some(part) => {
-                let end = number(part)?;
+                let end = parse_index(part)?;
                 check_increasing(Some(first), end)?;
                 end
             }
             None => first,
         };
         ranges.push((first, end));
-        last = Some(end);
+        previous_end = Some(end);
     }
     Ok(ranges)
 }
@@ -392,8 +391,8 @@ pub(crate) fn job_update(errors: &mut Errors, new: &Value, old: &Value) {
     spec_with_selector(errors, spec, &path);
 
     let completions = some(spec, "completions");
-    let before = some(old_spec, "completions");
-    if completions != before {
+    let old_completions = some(old_spec, "completions");
+    if completions != old_completions {
         if !is_indexed(spec) {
             immutable(errors, spec, old_spec, "completions", &path);
         } else if completions != some(spec, "parallelism") {
@@ -403,12 +402,12 @@ pub(crate) fn job_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 
     if some(spec, "selector") != some(old_spec, "selector") {
-        let found = sorted(&shown(spec, "selector"));
-        errors.push(FieldError::invalid(path.child("selector"), found, check::IMMUTABLE));
+        let selector = sorted(&shown(spec, "selector"));
+        errors.push(FieldError::invalid(path.child("selector"), selector, check::IMMUTABLE));
     }
 
     let is_unstarted = flag(old_spec, "suspend") && meta::at(old, &["status", "startTime"]).is_none_or(Value::is_null);
-    if fixed_template(spec, is_unstarted) != fixed_template(old_spec, is_unstarted) {
+    if immutable_template(spec, is_unstarted) != immutable_template(old_spec, is_unstarted) {
         errors.push(FieldError::invalid(path.child("template"), shown(spec, "template"), check::IMMUTABLE));
     }
 
@@ -418,20 +417,22 @@ pub(crate) fn job_update(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 /// The immutable part of the template.
-fn fixed_template(spec: &Value, waiting: bool) -> Value {
+fn immutable_template(spec: &Value, is_unstarted: bool) -> Value {
     let mut template = shown(spec, "template");
-    if waiting {
-        for (holder, keys) in [
+    if is_unstarted {
+        for (pointer, keys) in [
             ("/metadata", &["labels", "annotations"] as &[&str]),
             ("/spec", &["nodeSelector", "affinity", "tolerations", "schedulingGates"]),
         ] {
-            if let Some(map) = template.pointer_mut(holder).and_then(Value::as_object_mut) {
+            if let Some(map) = template.pointer_mut(pointer).and_then(Value::as_object_mut) {
                 map.retain(|key, _| !keys.contains(&key.as_str()));
             }
         }
         for list in ["/spec/containers", "/spec/initContainers"] {
             for container in template.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-                container.as_object_mut().map(|map| map.shift_remove("resources"));
+                if let Some(map) = container.as_object_mut() {
+                    map.shift_remove("resources");
+                }
             }
         }
     }

@@ -8,13 +8,13 @@ use crate::field_error::FieldError;
 use skiff_json::Value;
 use std::collections::HashSet;
 
-const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
+const FINAL_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 /// Validates an update through `approval` (`is_approval` is true) or `status`.
 pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval: bool) {
     let null = Value::Null;
     let status = new.get("status").unwrap_or(&null);
-    let before = old.get("status").unwrap_or(&null);
+    let old_status = old.get("status").unwrap_or(&null);
     let path = Path::new("status");
     let conditions = list(status, "conditions");
 
@@ -27,7 +27,7 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval:
         if kind.is_empty() {
             errors.push(FieldError::required(condition_path.child("type"), ""));
         }
-        match (FINAL.contains(&kind), value) {
+        match (FINAL_CONDITIONS.contains(&kind), value) {
             (true, "True") | (false, "True" | "False" | "Unknown") => {}
             (true, _) => errors.push(FieldError::not_supported(condition_path.child("status"), value, &["True"])),
             (false, "") => errors.push(FieldError::required(condition_path.child("status"), "")),
@@ -46,11 +46,11 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval:
         }
     }
 
-    for kind in FINAL {
+    for kind in FINAL_CONDITIONS {
         let condition_in = |status: &Value| {
             list(status, "conditions").iter().find(|condition| text(condition, "type") == kind).cloned()
         };
-        let old_condition = condition_in(before);
+        let old_condition = condition_in(old_status);
         let new_condition = condition_in(status);
         let may_write = is_approval || kind == "Failed";
         let forbidden = |verb: &str| {
@@ -67,12 +67,12 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval:
         }
     }
 
-    let issued = text(before, "certificate");
+    let old_certificate = text(old_status, "certificate");
     let certificate = text(status, "certificate");
-    if issued != certificate && !certificate.is_empty() {
+    if old_certificate != certificate && !certificate.is_empty() {
         certificates(errors, certificate, &path.child("certificate"));
     }
-    if !issued.is_empty() && issued != certificate {
+    if !old_certificate.is_empty() && old_certificate != certificate {
         let detail = "updates may not modify or remove a certificate that was issued";
         errors.push(FieldError::forbidden(path.child("certificate"), detail));
     }
@@ -82,8 +82,8 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value, is_approval:
 fn certificates(errors: &mut Errors, encoded: &str, path: &Path) {
     let bytes = skiff_types::base64::decode(encoded).unwrap_or_default();
     let pem = String::from_utf8_lossy(&bytes);
-    let mut labels = pem.split("-----BEGIN ").skip(1).map(|block| block.split("-----").next().unwrap_or_default());
-    let block_labels: Vec<&str> = labels.by_ref().collect();
+    let labels = pem.split("-----BEGIN ").skip(1).map(|block| block.split("-----").next().unwrap_or_default());
+    let block_labels: Vec<&str> = labels.collect();
 
     if let Some(other) = block_labels.iter().find(|label| **label != "CERTIFICATE") {
         let detail = format!("only CERTIFICATE PEM blocks are allowed, found {other:?}");

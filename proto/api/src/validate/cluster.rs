@@ -81,16 +81,16 @@ fn taints(errors: &mut Errors, spec: &Value, path: &Path) {
 
 pub(crate) fn node_update(errors: &mut Errors, new: &Value, old: &Value) {
     let spec_field = |object: &Value, key: &str| meta::at(object, &["spec", key]).cloned().unwrap_or(Value::Null);
-    let before = spec_field(old, "podCIDRs");
-    let after = spec_field(new, "podCIDRs");
-    if !before.is_null() && before != after {
+    let old_cidrs = spec_field(old, "podCIDRs");
+    let new_cidrs = spec_field(new, "podCIDRs");
+    if !old_cidrs.is_null() && old_cidrs != new_cidrs {
         let detail = "node updates may not change podCIDR except from \"\" to valid";
         errors.push(FieldError::forbidden("spec.podCIDRs", detail));
     }
 
-    let before = spec_field(old, "providerID");
-    let after = spec_field(new, "providerID");
-    if !before.is_null() && before != after {
+    let old_provider_id = spec_field(old, "providerID");
+    let new_provider_id = spec_field(new, "providerID");
+    if !old_provider_id.is_null() && old_provider_id != new_provider_id {
         let detail = "node updates may not change providerID except from \"\" to valid";
         errors.push(FieldError::forbidden("spec.providerID", detail));
     }
@@ -117,11 +117,11 @@ fn decoded_len(text: &str) -> usize {
 }
 
 pub(crate) fn config_map(errors: &mut Errors, object: &Value) {
-    let binary = meta::map_at(object, &["binaryData"]);
+    let binary_data = meta::map_at(object, &["binaryData"]);
     let mut duplicates: Vec<&String> = meta::map_at(object, &["data"])
         .into_iter()
         .flat_map(Map::keys)
-        .filter(|key| binary.is_some_and(|binary| binary.contains_key(*key)))
+        .filter(|key| binary_data.is_some_and(|binary_data| binary_data.contains_key(*key)))
         .collect();
     duplicates.sort();
 
@@ -132,9 +132,9 @@ pub(crate) fn config_map(errors: &mut Errors, object: &Value) {
     }
 
     let mut wrapped = Map::new();
-    if let Some(binary) = binary {
+    if let Some(binary_data) = binary_data {
         wrapped.insert("type".into(), "".into());
-        wrapped.insert("binaryData".into(), Value::Object(binary.clone()));
+        wrapped.insert("binaryData".into(), Value::Object(binary_data.clone()));
     }
     size += data_keys(errors, &Value::Object(wrapped), "binaryData");
     if size > DATA_MAX {

@@ -23,12 +23,16 @@ pub(crate) fn slice(errors: &mut Errors, object: &Value) {
     driver(errors, spec, &path);
 
     let pool = field(spec, "pool");
-    let of_pool = path.child("pool");
-    required_formatted(errors, pool, "name", &of_pool, pool_name);
-    non_negative(errors, pool, "generation", &of_pool);
-    let slices = int(pool, "resourceSliceCount").unwrap_or(0);
-    if slices <= 0 {
-        errors.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
+    let pool_path = path.child("pool");
+    required_formatted(errors, pool, "name", &pool_path, pool_name);
+    non_negative(errors, pool, "generation", &pool_path);
+    let slice_count = int(pool, "resourceSliceCount").unwrap_or(0);
+    if slice_count <= 0 {
+        errors.push(FieldError::invalid(
+            pool_path.child("resourceSliceCount"),
+            slice_count,
+            "must be greater than zero",
+        ));
     }
 
     nodes(errors, spec, &NODE_FIELDS, &path);
@@ -124,7 +128,7 @@ fn device(errors: &mut Errors, device: &Value, path: &Path) {
     }
 
     let mut seen = HashSet::new();
-    for (key, other) in
+    for (key, counterpart) in
         [("bindingConditions", "bindingFailureConditions"), ("bindingFailureConditions", "bindingConditions")]
     {
         for (kind, kind_path) in bounded(errors, device, key, BINDING_CONDITIONS_MAX, path) {
@@ -133,8 +137,8 @@ fn device(errors: &mut Errors, device: &Value, path: &Path) {
                 errors.push(FieldError::duplicate(kind_path, kind.clone()));
             }
         }
-        if list(device, key).is_empty() && !list(device, other).is_empty() {
-            errors.push(FieldError::required(path.child(key), format!("{key} are required to use {other}")));
+        if list(device, key).is_empty() && !list(device, counterpart).is_empty() {
+            errors.push(FieldError::required(path.child(key), format!("{key} are required to use {counterpart}")));
         }
     }
 }

@@ -161,9 +161,9 @@ fn requests(claim: &Value) -> Requests<'_> {
         .collect()
 }
 
-fn request_reference(errors: &mut Errors, name: &str, known: &Requests<'_>, path: &Path) {
+fn request_reference(errors: &mut Errors, name: &str, claim_requests: &Requests<'_>, path: &Path) {
     let (request, alternative) = name.split_once('/').map_or((name, None), |(request, other)| (request, Some(other)));
-    let is_known = known
+    let is_known = claim_requests
         .get(request)
         .is_some_and(|subrequests| alternative.is_none_or(|subrequest| subrequests.contains(subrequest)));
     if !is_known {
@@ -173,10 +173,10 @@ fn request_reference(errors: &mut Errors, name: &str, known: &Requests<'_>, path
     }
 }
 
-fn request_references(errors: &mut Errors, parent: &Value, known: &Requests<'_>, path: &Path) {
+fn request_references(errors: &mut Errors, parent: &Value, claim_requests: &Requests<'_>, path: &Path) {
     let mut seen = HashSet::new();
     for (name, name_path) in bounded(errors, parent, "requests", ITEMS_MAX, path) {
-        request_reference(errors, name.as_str().unwrap_or_default(), known, &name_path);
+        request_reference(errors, name.as_str().unwrap_or_default(), claim_requests, &name_path);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(name_path, name.clone()));
         }
@@ -206,9 +206,9 @@ fn devices(errors: &mut Errors, spec: &Value, path: &Path) {
         }
     }
 
-    let known = requests(claim);
+    let claim_requests = requests(claim);
     for (constraint, constraint_path) in bounded(errors, claim, "constraints", ITEMS_MAX, &devices_path) {
-        request_references(errors, constraint, &known, &constraint_path);
+        request_references(errors, constraint, &claim_requests, &constraint_path);
         match ["matchAttribute", "distinctAttribute"].into_iter().find(|key| some(constraint, key).is_some()) {
             None => errors.push(FieldError::required(
                 constraint_path,
@@ -220,7 +220,7 @@ fn devices(errors: &mut Errors, spec: &Value, path: &Path) {
         }
     }
     for (config, config_path) in bounded(errors, claim, "config", ITEMS_MAX, &devices_path) {
-        request_references(errors, config, &known, &config_path);
+        request_references(errors, config, &claim_requests, &config_path);
         opaque(errors, config, &config_path);
     }
 }
@@ -235,12 +235,12 @@ pub(crate) fn claim_status(errors: &mut Errors, new: &Value, old: &Value) {
     let old_status = field(old, "status");
     let path = Path::new("status");
     let mut seen = HashSet::new();
-    for (user, user_path) in bounded(errors, status, "reservedFor", USERS_MAX, &path) {
+    for (consumer, consumer_path) in bounded(errors, status, "reservedFor", USERS_MAX, &path) {
         for key in ["resource", "name", "uid"] {
-            required(errors, user, key, &user_path);
+            required(errors, consumer, key, &consumer_path);
         }
-        if !seen.insert(text(user, "uid")) {
-            errors.push(FieldError::duplicate(user_path, text(user, "uid")));
+        if !seen.insert(text(consumer, "uid")) {
+            errors.push(FieldError::duplicate(consumer_path, text(consumer, "uid")));
         }
     }
 
@@ -293,16 +293,16 @@ fn device_identity(errors: &mut Errors, device: &Value, path: &Path) {
     });
 }
 
-fn allocation(errors: &mut Errors, allocation: &Value, known: &Requests<'_>, path: &Path) {
+fn allocation(errors: &mut Errors, allocation: &Value, claim_requests: &Requests<'_>, path: &Path) {
     let devices = field(allocation, "devices");
     let devices_path = path.child("devices");
     for (result, result_path) in bounded(errors, devices, "results", ITEMS_MAX, &devices_path) {
-        request_reference(errors, text(result, "request"), known, &result_path.child("request"));
+        request_reference(errors, text(result, "request"), claim_requests, &result_path.child("request"));
         device_identity(errors, result, &result_path);
     }
     for (config, config_path) in indexed(devices, "config", &devices_path) {
         required_one_of(errors, config, "source", &config_path, &["FromClaim", "FromClass"]);
-        request_references(errors, config, known, &config_path);
+        request_references(errors, config, claim_requests, &config_path);
         opaque(errors, config, &config_path);
     }
 

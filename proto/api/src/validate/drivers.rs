@@ -27,7 +27,7 @@ fn spec(object: &Value) -> (&Value, Path) {
 pub(crate) fn driver(errors: &mut Errors, object: &Value) {
     let (spec, path) = spec(object);
     for mode in list(spec, "volumeLifecycleModes") {
-        if !["Ephemeral", "Persistent"].iter().any(|known| mode == known) {
+        if !["Ephemeral", "Persistent"].iter().any(|supported| mode == supported) {
             let modes_path = path.child("volumeLifecycleModes");
             errors.push(FieldError::not_supported(modes_path, mode.clone(), &["Ephemeral", "Persistent"]));
         }
@@ -99,18 +99,21 @@ pub(crate) fn node(errors: &mut Errors, object: &Value) {
 
 /// Drivers may be added or removed, but an existing entry is immutable except for `allocatable`.
 pub(crate) fn node_change(errors: &mut Errors, new: &Value, old: &Value) {
-    let fixed = |driver: &Value| {
+    let immutable_part = |driver: &Value| {
         let mut driver = driver.clone();
-        driver.as_object_mut().map(|fields| fields.shift_remove("allocatable"));
+        if let Some(fields) = driver.as_object_mut() {
+            fields.shift_remove("allocatable");
+        }
         driver
     };
 
     let (new, path) = spec(new);
     let (old, _) = spec(old);
-    let old: HashMap<_, _> = list(old, "drivers").iter().map(|driver| (text(driver, "name"), fixed(driver))).collect();
+    let old: HashMap<_, _> =
+        list(old, "drivers").iter().map(|driver| (text(driver, "name"), immutable_part(driver))).collect();
 
     for driver in list(new, "drivers") {
-        if old.get(text(driver, "name")).is_some_and(|before| *before != fixed(driver)) {
+        if old.get(text(driver, "name")).is_some_and(|old_driver| *old_driver != immutable_part(driver)) {
             errors.push(FieldError::invalid(path.child("drivers"), driver.clone(), IMMUTABLE));
         }
     }

@@ -11,20 +11,20 @@ use skiff_types::meta::{self, names};
 pub(crate) fn common(errors: &mut Errors, event: &Value, controller: &str) {
     let object_namespace = meta::str_at(event, &["involvedObject", "namespace"]);
     let namespace = meta::namespace(event);
-    let is_timed = some(event, "eventTime").is_some();
-    let fits = if object_namespace.is_empty() {
+    let has_event_time = some(event, "eventTime").is_some();
+    let is_namespace_valid = if object_namespace.is_empty() {
         matches!(namespace, "" | "default" | "kube-system")
     } else {
-        is_timed || object_namespace == namespace
+        has_event_time || object_namespace == namespace
     };
-    if !fits {
+    if !is_namespace_valid {
         errors.push(FieldError::invalid(
             "involvedObject.namespace",
             object_namespace,
             "does not match event.namespace",
         ));
     }
-    if !is_timed {
+    if !has_event_time {
         return;
     }
 
@@ -64,7 +64,7 @@ pub(crate) fn create(errors: &mut Errors, event: &Value) {
     }
 
     for key in
-        ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter().filter(|key| value(event, key).is_some())
+        ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter().filter(|key| non_empty(event, key).is_some())
     {
         errors.push(FieldError::invalid(key, "", "needs to be unset"));
     }
@@ -72,7 +72,7 @@ pub(crate) fn create(errors: &mut Errors, event: &Value) {
 
 /// Through `events.k8s.io`, only the series of an event may change.
 pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
-    const FIXED: [&str; 13] = [
+    const IMMUTABLE_FIELDS: [&str; 13] = [
         "involvedObject",
         "reason",
         "message",
@@ -92,14 +92,14 @@ pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let old = &core_form(old);
     common(errors, new, "reportingController");
     series(errors, new);
-    for key in FIXED.into_iter().filter(|key| value(new, key) != value(old, key)) {
+    for key in IMMUTABLE_FIELDS.into_iter().filter(|key| non_empty(new, key) != non_empty(old, key)) {
         let name = if key == "reportingComponent" { "reportingController" } else { key };
         errors.push(FieldError::invalid(name, shown(new, key), IMMUTABLE));
     }
 }
 
 /// Ignores empty values, because the two forms serialize different empty fields.
-fn value<'a>(event: &'a Value, key: &str) -> Option<&'a Value> {
+fn non_empty<'a>(event: &'a Value, key: &str) -> Option<&'a Value> {
     some(event, key).filter(|value| **value != "" && value.as_object().is_none_or(|fields| !fields.is_empty()))
 }
 

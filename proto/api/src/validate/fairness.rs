@@ -16,21 +16,22 @@ const HASH_BITS_MAX: u32 = 60;
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 /// A mandatory object must match its bootstrap spec.
-fn check_mandatory(errors: &mut Errors, object: &Value, mandatory: &[Value], changes: Option<&str>) {
+fn check_mandatory(errors: &mut Errors, object: &Value, mandatory: &[Value], mutable_field: Option<&str>) {
     let name = meta::name(object);
     if !fairness::is_mandatory(name) {
         return;
     }
 
-    let without = |object: &Value| {
+    let immutable_spec = |object: &Value| {
         let mut spec = shown(object, "spec");
-        if let (Some(spec), Some(key)) = (spec.as_object_mut(), changes) {
+        if let (Some(spec), Some(key)) = (spec.as_object_mut(), mutable_field) {
             spec.shift_remove(key);
         }
         spec
     };
-    if mandatory.iter().any(|builtin| meta::name(builtin) == name && without(builtin) != without(object)) {
-        let exception = changes.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
+    if mandatory.iter().any(|builtin| meta::name(builtin) == name && immutable_spec(builtin) != immutable_spec(object))
+    {
+        let exception = mutable_field.map(|key| format!(" except the 'spec.{key}' field")).unwrap_or_default();
         let detail = format!("spec of '{name}'{exception} must equal the fixed value");
         errors.push(FieldError::invalid("spec", shown(object, "spec"), detail));
     }
@@ -114,7 +115,7 @@ fn subject(errors: &mut Errors, subject: &Value, path: &Path) {
             path.child(kind_field),
             format!("{kind_field} is required when subject kind is '{kind}'"),
         )),
-        Some(named) => subject_name(errors, named, *kind_field == "serviceAccount", &path.child(kind_field)),
+        Some(details) => subject_name(errors, details, *kind_field == "serviceAccount", &path.child(kind_field)),
     }
 
     // Upstream's order: service account, user, group.
@@ -127,8 +128,8 @@ fn subject(errors: &mut Errors, subject: &Value, path: &Path) {
     }
 }
 
-fn subject_name(errors: &mut Errors, named: &Value, is_account: bool, path: &Path) {
-    let name = text(named, "name");
+fn subject_name(errors: &mut Errors, subject: &Value, is_account: bool, path: &Path) {
+    let name = text(subject, "name");
     if name.is_empty() {
         errors.push(FieldError::required(path.child("name"), ""));
     }
@@ -139,7 +140,7 @@ fn subject_name(errors: &mut Errors, named: &Value, is_account: bool, path: &Pat
     if !name.is_empty() && name != "*" {
         invalid_all(errors, &path.child("name"), name, names::dns1123_subdomain(name));
     }
-    match text(named, "namespace") {
+    match text(subject, "namespace") {
         "" => errors.push(FieldError::required(path.child("namespace"), "must specify namespace for service account")),
         namespace => invalid_all(errors, &path.child("namespace"), namespace, names::dns1123_label(namespace)),
     }
@@ -211,14 +212,16 @@ fn path_rule(errors: &mut Errors, rule: &Value, path: &Path) {
 }
 
 fn path_problem(path: &str) -> Option<&'static str> {
-    let stars = path.matches('*').count();
+    let wildcard_count = path.matches('*').count();
     match path {
         "" => Some("must not be empty"),
         "/" => None,
         path if !path.starts_with('/') => Some("must start with slash"),
         path if path.contains(' ') => Some("must not contain white-space"),
         path if path.contains("//") => Some("must not contain double slash"),
-        path if stars > 1 || stars == 1 && !path.ends_with("/*") => Some("wildcard can only do suffix matching"),
+        path if wildcard_count > 1 || wildcard_count == 1 && !path.ends_with("/*") => {
+            Some("wildcard can only do suffix matching")
+        }
         _ => None,
     }
 }
@@ -326,7 +329,7 @@ fn limit_response(errors: &mut Errors, response: &Value, path: &Path) {
 fn queuing(errors: &mut Errors, spec: &Value, path: &Path) {
     let number = |key: &str| int(spec, key).unwrap_or(0);
     let queues = number("queues");
-    let hand = number("handSize");
+    let hand_size = number("handSize");
     for (key, max) in [("queueLengthLimit", i64::MAX), ("queues", QUEUES_MAX)] {
         if number(key) <= 0 {
             errors.push(FieldError::invalid(path.child(key), number(key), "must be positive"));
@@ -335,19 +338,19 @@ fn queuing(errors: &mut Errors, spec: &Value, path: &Path) {
         }
     }
 
-    let bits = || (0..hand).map(|dealt| ((queues - dealt) as f64).log2()).sum::<f64>().ceil();
-    let detail = if hand <= 0 {
+    let entropy_bits = || (0..hand_size).map(|dealt| ((queues - dealt) as f64).log2()).sum::<f64>().ceil();
+    let detail = if hand_size <= 0 {
         "must be positive".to_owned()
-    } else if hand > queues {
+    } else if hand_size > queues {
         format!("should not be greater than queues ({queues})")
-    } else if hand > i64::from(HASH_BITS_MAX) || bits() > f64::from(HASH_BITS_MAX) {
+    } else if hand_size > i64::from(HASH_BITS_MAX) || entropy_bits() > f64::from(HASH_BITS_MAX) {
         format!(
-            "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {HASH_BITS_MAX}"
+            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be greater than {HASH_BITS_MAX}"
         )
     } else {
         return;
     };
-    errors.push(FieldError::invalid(path.child("handSize"), hand, detail));
+    errors.push(FieldError::invalid(path.child("handSize"), hand_size, detail));
 }
 
 #[cfg(test)]

@@ -88,9 +88,9 @@ fn conditions(errors: &mut Errors, status: &Value, old_status: &Value, path: &Pa
             reject(format!("cannot set both {success}=True and {failure}=True"));
         }
     }
-    for (last, first) in [(COMPLETE, SUCCESS), (FAILED, FAILURE_TARGET)] {
-        if is_condition_true(status, last) && !is_condition_true(status, first) {
-            reject(format!("cannot set {last}=True without {first}=True"));
+    for (terminal, interim) in [(COMPLETE, SUCCESS), (FAILED, FAILURE_TARGET)] {
+        if is_condition_true(status, terminal) && !is_condition_true(status, interim) {
+            reject(format!("cannot set {terminal}=True without {interim}=True"));
         }
     }
 }
@@ -105,14 +105,14 @@ fn times(errors: &mut Errors, spec: &Value, status: &Value, old_status: &Value, 
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
         (Some(_), true) if end < start => Some("must be equal to or after `startTime`"),
         (None, false) => None,
-        _ => time(old_status, "completionTime").filter(|before| Some(*before) != end).map(|_| IMMUTABLE),
+        _ => time(old_status, "completionTime").filter(|old_time| Some(*old_time) != end).map(|_| IMMUTABLE),
     };
     if let Some(detail) = problem {
         errors.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
     }
 
     let is_paused = flag(spec, "suspend") || is_condition_true(old_status, "Suspended");
-    if !is_paused && time(old_status, "startTime").is_some_and(|before| Some(before) != start) {
+    if !is_paused && time(old_status, "startTime").is_some_and(|old_time| Some(old_time) != start) {
         errors
             .push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
     }
@@ -132,7 +132,7 @@ fn indexes(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     let mut ranges = Vec::new();
     for key in ["completedIndexes", "failedIndexes"] {
         match index_ranges(text(status, key), completions) {
-            Ok(found) => ranges.extend(found),
+            Ok(parsed) => ranges.extend(parsed),
             Err(error) => reject(key, &format!("error parsing {key}: {error}")),
         }
     }

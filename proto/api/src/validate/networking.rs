@@ -45,7 +45,7 @@ pub(crate) fn network_policy(errors: &mut Errors, object: &Value) {
 fn policy_port(errors: &mut Errors, port: &Value, path: &Path) {
     check::one_of_if_set(errors, port, "protocol", path, &["SCTP", "TCP", "UDP"]);
     let end = int(port, "endPort");
-    let Some(first) = some(port, "port") else {
+    let Some(start) = some(port, "port") else {
         if let Some(end) = end {
             let detail = "may not be specified when `port` is not specified";
             errors.push(FieldError::invalid(path.child("endPort"), end, detail));
@@ -53,13 +53,13 @@ fn policy_port(errors: &mut Errors, port: &Value, path: &Path) {
         return;
     };
 
-    if let (Some(_), Some(end)) = (first.as_str(), end) {
+    if let (Some(_), Some(end)) = (start.as_str(), end) {
         let detail = "may not be specified when `port` is non-numeric";
         errors.push(FieldError::invalid(path.child("endPort"), end, detail));
     }
-    port_number_or_name(errors, Some(first), &path.child("port"));
-    if let (Some(first), Some(end)) = (first.as_i64(), end) {
-        if end < first {
+    port_number_or_name(errors, Some(start), &path.child("port"));
+    if let (Some(start), Some(end)) = (start.as_i64(), end) {
+        if end < start {
             errors.push(FieldError::invalid(path.child("endPort"), end, "must be greater than or equal to `port`"));
         }
         invalid_all(errors, &path.child("endPort"), end, names::port_number(end));
@@ -149,10 +149,14 @@ pub(crate) fn ingress(errors: &mut Errors, object: &Value, is_new: bool) {
     }
     if is_new
         && class.is_some()
-        && let Some(old) = meta::annotation(object, CLASS_ANNOTATION)
+        && let Some(annotation) = meta::annotation(object, CLASS_ANNOTATION)
     {
         let annotation_path = Path::new("annotations").child(CLASS_ANNOTATION);
-        errors.push(FieldError::invalid(annotation_path, old, "can not be set when the class field is also set"));
+        errors.push(FieldError::invalid(
+            annotation_path,
+            annotation,
+            "can not be set when the class field is also set",
+        ));
     }
 }
 
@@ -209,8 +213,8 @@ fn ingress_path(errors: &mut Errors, entry: &Value, path: &Path) {
             }
         }
         Some(other) => {
-            let known = ["Exact", "ImplementationSpecific", "Prefix"];
-            errors.push(FieldError::not_supported(path.child("pathType"), other, &known));
+            let supported = ["Exact", "ImplementationSpecific", "Prefix"];
+            errors.push(FieldError::not_supported(path.child("pathType"), other, &supported));
         }
     }
 

@@ -46,8 +46,8 @@ pub(crate) fn disruption_budget_status(errors: &mut Errors, object: &Value) {
     super::conditions::standard(errors, status, &Path::new("status"));
 }
 
-fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
-    let map = meta::map_at(holder, &[key]).into_iter().flat_map(Map::iter);
+fn amounts<'a>(parent: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
+    let map = meta::map_at(parent, &[key]).into_iter().flat_map(Map::iter);
     let mut amounts: Vec<_> = map.filter_map(|(name, value)| Some((name, Quantity::from_value(value)?))).collect();
     amounts.sort_by_key(|(name, _)| *name);
     amounts
@@ -94,8 +94,8 @@ pub(crate) fn quota_status(errors: &mut Errors, object: &Value) {
     }
 }
 
-fn quota_amounts(errors: &mut Errors, holder: &Value, key: &str, path: &Path) {
-    for (name, amount) in entries(holder, key) {
+fn quota_amounts(errors: &mut Errors, parent: &Value, key: &str, path: &Path) {
+    for (name, amount) in entries(parent, key) {
         let amount_path = path.child(key).key(name);
         invalid_all(errors, &amount_path, name, names::qualified_name(name));
         if !name.contains('/') && !is_quota_name(name) {
@@ -117,8 +117,10 @@ const SCOPES: [&str; 7] = [
 
 fn scopes(errors: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
     // Computed once per scope, even if a scope is repeated.
-    let unfit: HashSet<&str> =
-        SCOPES.into_iter().filter(|scope| resources.iter().any(|resource| !scope_fits(scope, resource))).collect();
+    let inapplicable: HashSet<&str> = SCOPES
+        .into_iter()
+        .filter(|scope| resources.iter().any(|resource| !scope_applies_to(scope, resource)))
+        .collect();
 
     let scopes_path = path.child("scopes");
     let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
@@ -126,32 +128,32 @@ fn scopes(errors: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
         if !SCOPES.contains(scope) {
             invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope");
         }
-        if unfit.contains(scope) {
+        if inapplicable.contains(scope) {
             invalid_among(errors, &scopes_path, list(spec, "scopes"), "unsupported scope applied to resource");
         }
     }
-    if conflict(&scopes.into_iter().collect()) {
+    if has_conflict(&scopes.into_iter().collect()) {
         invalid_among(errors, &scopes_path, list(spec, "scopes"), "conflicting scopes");
     }
 
-    scope_selector(errors, spec, &unfit, path);
+    scope_selector(errors, spec, &inapplicable, path);
 }
 
-fn conflict(scopes: &HashSet<&str>) -> bool {
+fn has_conflict(scopes: &HashSet<&str>) -> bool {
     [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]]
         .iter()
         .any(|pair| pair.iter().all(|scope| scopes.contains(scope)))
 }
 
-/// `unfit` has the scopes that do not apply to all of the quota's resources.
-fn scope_selector(errors: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: &Path) {
+/// `inapplicable` has the scopes that do not apply to all of the quota's resources.
+fn scope_selector(errors: &mut Errors, spec: &Value, inapplicable: &HashSet<&str>, path: &Path) {
     let expressions_path = path.child("scopeSelector").child("matchExpressions");
     let expressions = meta::list_at(spec, &["scopeSelector", "matchExpressions"]);
     let scopes = texts(expressions, "scopeName");
-    if !scopes.is_disjoint(unfit) {
+    if !scopes.is_disjoint(inapplicable) {
         invalid_among(errors, &expressions_path, expressions, "unsupported scope applied to resource");
     }
-    if conflict(&scopes) {
+    if has_conflict(&scopes) {
         invalid_among(errors, &expressions_path, expressions, "conflicting scopes");
     }
 
@@ -192,7 +194,7 @@ fn scope_selector(errors: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path
 }
 
 /// BestEffort pods have no requests, so only their count can be limited.
-fn scope_fits(scope: &str, resource: &str) -> bool {
+fn scope_applies_to(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
         "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
@@ -207,10 +209,10 @@ fn scope_fits(scope: &str, resource: &str) -> bool {
 }
 
 pub(crate) fn quota_update(errors: &mut Errors, new: &Value, old: &Value) {
-    let sorted = |object: &Value| -> BTreeSet<String> {
+    let scope_set = |object: &Value| -> BTreeSet<String> {
         meta::list_at(object, &["spec", "scopes"]).iter().filter_map(Value::as_str).map(String::from).collect()
     };
-    if sorted(new) != sorted(old) {
+    if scope_set(new) != scope_set(old) {
         let value = meta::at(new, &["spec", "scopes"]).cloned().unwrap_or(Value::Null);
         errors.push(FieldError::invalid("spec.scopes", value, IMMUTABLE));
     }

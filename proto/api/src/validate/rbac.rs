@@ -7,9 +7,9 @@ use skiff_types::meta::{self, names};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-pub(crate) fn role(errors: &mut Errors, object: &Value, namespaced: bool) {
+pub(crate) fn role(errors: &mut Errors, object: &Value, is_namespaced: bool) {
     for (i, rule) in list(object, "rules").iter().enumerate() {
-        policy_rule(errors, rule, namespaced, &Path::new("rules").index(i));
+        policy_rule(errors, rule, is_namespaced, &Path::new("rules").index(i));
     }
 
     if let Some(aggregation) = some(object, "aggregationRule") {
@@ -27,26 +27,26 @@ pub(crate) fn role(errors: &mut Errors, object: &Value, namespaced: bool) {
     }
 }
 
-fn policy_rule(errors: &mut Errors, rule: &Value, namespaced: bool, path: &Path) {
+fn policy_rule(errors: &mut Errors, rule: &Value, is_namespaced: bool, path: &Path) {
     if list(rule, "verbs").is_empty() {
         errors.push(FieldError::required(path.child("verbs"), "verbs must contain at least one value"));
     }
 
     let urls = list(rule, "nonResourceURLs");
     if !urls.is_empty() {
-        let shown = Value::Array(urls.to_vec());
+        let urls_value = Value::Array(urls.to_vec());
         let urls_path = path.child("nonResourceURLs");
-        if namespaced {
+        if is_namespaced {
             errors.push(FieldError::invalid(
                 &urls_path,
-                shown.clone(),
+                urls_value.clone(),
                 "namespaced rules cannot apply to non-resource URLs",
             ));
         }
-        let resources = ["apiGroups", "resources", "resourceNames"].iter().any(|key| !list(rule, key).is_empty());
-        if resources {
+        let has_resources = ["apiGroups", "resources", "resourceNames"].iter().any(|key| !list(rule, key).is_empty());
+        if has_resources {
             let detail = "rules cannot apply to both regular resources and non-resource URLs";
-            errors.push(FieldError::invalid(&urls_path, shown, detail));
+            errors.push(FieldError::invalid(&urls_path, urls_value, detail));
         }
         return;
     }
@@ -59,14 +59,14 @@ fn policy_rule(errors: &mut Errors, rule: &Value, namespaced: bool, path: &Path)
     }
 }
 
-pub(crate) fn binding(errors: &mut Errors, object: &Value, namespaced: bool) {
+pub(crate) fn binding(errors: &mut Errors, object: &Value, is_namespaced: bool) {
     let null = Value::Null;
     let role = object.get("roleRef").unwrap_or(&null);
     let path = Path::new("roleRef");
     if text(role, "apiGroup") != GROUP {
         errors.push(FieldError::not_supported(path.child("apiGroup"), text(role, "apiGroup"), &[GROUP]));
     }
-    let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
+    let kinds: &[&str] = if is_namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     if !kinds.contains(&text(role, "kind")) {
         errors.push(FieldError::not_supported(path.child("kind"), text(role, "kind"), kinds));
     }
@@ -76,11 +76,11 @@ pub(crate) fn binding(errors: &mut Errors, object: &Value, namespaced: bool) {
     }
 
     for (i, subject) in list(object, "subjects").iter().enumerate() {
-        role_subject(errors, subject, namespaced, &Path::new("subjects").index(i));
+        role_subject(errors, subject, is_namespaced, &Path::new("subjects").index(i));
     }
 }
 
-fn role_subject(errors: &mut Errors, subject: &Value, namespaced: bool, path: &Path) {
+fn role_subject(errors: &mut Errors, subject: &Value, is_namespaced: bool, path: &Path) {
     required(errors, subject, "name", path);
 
     let name = text(subject, "name");
@@ -94,7 +94,7 @@ fn role_subject(errors: &mut Errors, subject: &Value, namespaced: bool, path: &P
                 errors.push(FieldError::not_supported(path.child("apiGroup"), group, &[""]));
             }
             // A cluster-scoped binding must specify the service account's namespace.
-            if !namespaced && text(subject, "namespace").is_empty() {
+            if !is_namespaced && text(subject, "namespace").is_empty() {
                 errors.push(FieldError::required(path.child("namespace"), ""));
             }
         }
@@ -113,7 +113,7 @@ fn role_subject(errors: &mut Errors, subject: &Value, namespaced: bool, path: &P
 pub(crate) fn binding_update(errors: &mut Errors, new: &Value, old: &Value) {
     if new.get("roleRef") != old.get("roleRef") {
         let role_ref = |key: &str| meta::str_at(new, &["roleRef", key]).to_string();
-        let shown = json!({"APIGroup": role_ref("apiGroup"), "Kind": role_ref("kind"), "Name": role_ref("name")});
-        errors.push(FieldError::invalid("roleRef", shown, "cannot change roleRef"));
+        let value = json!({"APIGroup": role_ref("apiGroup"), "Kind": role_ref("kind"), "Name": role_ref("name")});
+        errors.push(FieldError::invalid("roleRef", value, "cannot change roleRef"));
     }
 }

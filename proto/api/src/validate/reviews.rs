@@ -10,10 +10,10 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
     let spec = field(review, "spec");
     let mut errors = Errors::new();
     let resource = some(spec, "resourceAttributes");
-    let other = some(spec, "nonResourceAttributes");
-    match (resource, other) {
-        (Some(_), Some(other)) => {
-            let value = json!({"Path": text(other, "path"), "Verb": text(other, "verb")});
+    let non_resource = some(spec, "nonResourceAttributes");
+    match (resource, non_resource) {
+        (Some(_), Some(non_resource)) => {
+            let value = json!({"Path": text(non_resource, "path"), "Verb": text(non_resource, "verb")});
             let detail = "cannot be specified in combination with resourceAttributes";
             errors.push(FieldError::invalid("spec.nonResourceAttributes", value, detail));
         }
@@ -47,15 +47,15 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
                 "must match metadata.namespace",
             ));
         }
-        if let Some(other) = other {
+        if let Some(non_resource) = non_resource {
             let detail = "disallowed on this kind of request";
-            errors.push(FieldError::invalid("spec.nonResourceAttributes", other.clone(), detail));
+            errors.push(FieldError::invalid("spec.nonResourceAttributes", non_resource.clone(), detail));
         }
     }
     errors
 }
 
-fn selector(errors: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path) {
+fn selector(errors: &mut Errors, selector: &Value, is_label_selector: bool, path: &Path) {
     match (text(selector, "rawSelector"), list(selector, "requirements")) {
         ("", []) => {
             errors.push(FieldError::required(path.child("requirements"), "requirements or rawSelector is required"))
@@ -69,14 +69,14 @@ fn selector(errors: &mut Errors, selector: &Value, is_of_labels: bool, path: &Pa
     }
 
     for (requirement, requirement_path) in indexed(selector, "requirements", path) {
-        let mut found = Errors::new();
-        label_requirement(&mut found, requirement, &requirement_path);
+        let mut requirement_errors = Errors::new();
+        label_requirement(&mut requirement_errors, requirement, &requirement_path);
         // A newer client may use additional operators, and field selector keys and values have no required format.
         let is_relevant = |error: &FieldError| {
-            error.field.ends_with(".values") || is_of_labels && !error.field.ends_with(".operator")
+            error.field.ends_with(".values") || is_label_selector && !error.field.ends_with(".operator")
         };
-        errors.extend(found.into_iter().filter(is_relevant));
-        if !is_of_labels {
+        errors.extend(requirement_errors.into_iter().filter(is_relevant));
+        if !is_label_selector {
             required(errors, requirement, "key", &requirement_path);
         }
     }

@@ -135,7 +135,7 @@ fn requirement_shape(errors: &mut Errors, requirement: &Value, path: &Path) {
 
 /// As [`label_selector`], and returns the selector if it is valid.
 pub(crate) fn parsed_selector(errors: &mut Errors, selector: &Value, path: &Path) -> Option<LabelSelector> {
-    let before = errors.len();
+    let error_count = errors.len();
     label_selector(errors, selector, path);
-    LabelSelector::from_json(selector).ok().filter(|_| errors.len() == before)
+    LabelSelector::from_json(selector).ok().filter(|_| errors.len() == error_count)
 }

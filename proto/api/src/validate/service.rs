@@ -65,8 +65,8 @@ pub(crate) fn service(errors: &mut Errors, object: &Value) {
     cluster_ips(errors, spec, &path);
 }
 
-fn headless_forbidden(errors: &mut Errors, headless: bool, kind: &str, path: &Path) {
-    if headless {
+fn headless_forbidden(errors: &mut Errors, is_headless: bool, kind: &str, path: &Path) {
+    if is_headless {
         let detail = format!("may not be set to 'None' for {kind} services");
         errors.push(FieldError::invalid(path.child("clusterIPs").index(0), "None", detail));
     }
@@ -85,11 +85,11 @@ fn external_name(errors: &mut Errors, spec: &Value, path: &Path) {
 
     // One trailing dot makes a name absolute.
     let name = text(spec, "externalName");
-    let bare = name.strip_suffix('.').unwrap_or(name);
-    if bare.is_empty() {
+    let domain = name.strip_suffix('.').unwrap_or(name);
+    if domain.is_empty() {
         errors.push(FieldError::required(path.child("externalName"), ""));
     } else {
-        invalid_all(errors, &path.child("externalName"), bare, names::dns1123_subdomain(bare));
+        invalid_all(errors, &path.child("externalName"), domain, names::dns1123_subdomain(domain));
     }
 }
 
@@ -121,9 +121,9 @@ fn ports(errors: &mut Errors, spec: &Value, path: &Path) {
     for (i, port) in ports.iter().enumerate() {
         if !seen.insert((text(port, "protocol"), int(port, "port"))) {
             // Matches how upstream prints the compared value.
-            let shown = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
+            let value = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
                 "Port": int(port, "port").unwrap_or(0), "TargetPort": 0, "NodePort": 0});
-            errors.push(FieldError::duplicate(path.index(i), shown));
+            errors.push(FieldError::duplicate(path.index(i), value));
         }
     }
 }
@@ -159,24 +159,24 @@ fn affinity(errors: &mut Errors, spec: &Value, path: &Path) {
 /// Rejects unspecified, loopback and link-local addresses.
 fn non_special_ip(errors: &mut Errors, ip: &str, path: &Path) {
     let Ok(parsed) = ip.parse::<IpAddr>() else { return };
-    let link_local = match parsed {
+    let is_link_local = match parsed {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.segments()[0] & 0xffc0 == 0xfe80,
     };
-    let link_local_multicast = match parsed {
+    let is_link_local_multicast = match parsed {
         IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
         IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
     };
 
-    let mut reject_if = |bad: bool, detail: &str| {
-        if bad {
+    let mut reject_if = |is_invalid: bool, detail: &str| {
+        if is_invalid {
             errors.push(FieldError::invalid(path, ip, detail));
         }
     };
     reject_if(parsed.is_unspecified(), "may not be unspecified (0.0.0.0 or ::)");
     reject_if(parsed.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)");
-    reject_if(link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
-    reject_if(link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
+    reject_if(is_link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
+    reject_if(is_link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
 }
 
 fn node_ports(errors: &mut Errors, spec: &Value, path: &Path) {
@@ -260,13 +260,13 @@ pub(super) fn cluster_ips(errors: &mut Errors, spec: &Value, path: &Path) {
     ip_families(errors, spec, path);
 
     let cluster_ips_path = path.child("clusterIPs");
-    let single = text(spec, "clusterIP");
+    let primary_ip = text(spec, "clusterIP");
     let ips = list(spec, "clusterIPs");
     if ips.is_empty() {
-        if !single.is_empty() {
+        if !primary_ip.is_empty() {
             errors.push(FieldError::required(&cluster_ips_path, ""));
         }
-    } else if ips[0].as_str().unwrap_or_default() != single {
+    } else if ips[0].as_str().unwrap_or_default() != primary_ip {
         errors.push(FieldError::invalid(
             &cluster_ips_path,
             shown(spec, "clusterIPs"),
@@ -336,24 +336,24 @@ pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let old_spec = old.get("spec").unwrap_or(&null);
     let path = Path::new("spec");
 
-    let had_ip = text(old_spec, "type") != "ExternalName" && text(spec, "type") != "ExternalName";
+    let keeps_cluster_ip = text(old_spec, "type") != "ExternalName" && text(spec, "type") != "ExternalName";
     let first_ip = list(spec, "clusterIPs").first();
     let old_first_ip = list(old_spec, "clusterIPs").first();
-    if had_ip && old_first_ip.is_some() && first_ip.is_some() && first_ip != old_first_ip {
+    if keeps_cluster_ip && old_first_ip.is_some() && first_ip.is_some() && first_ip != old_first_ip {
         let detail = "may not change once set";
         errors.push(FieldError::invalid(path.child("clusterIPs").index(0), shown(spec, "clusterIPs"), detail));
     }
 
-    let are_both_balanced = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
-    if are_both_balanced && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
+    let stays_load_balancer = text(spec, "type") == "LoadBalancer" && text(old_spec, "type") == "LoadBalancer";
+    if stays_load_balancer && some(spec, "loadBalancerClass") != some(old_spec, "loadBalancerClass") {
         let detail = "may not change once set";
         errors.push(FieldError::invalid(path.child("loadBalancerClass"), shown(spec, "loadBalancerClass"), detail));
     }
 
-    let checks_health =
+    let needs_health_port =
         |spec: &Value| text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local";
-    if checks_health(spec)
-        && checks_health(old_spec)
+    if needs_health_port(spec)
+        && needs_health_port(old_spec)
         && int(spec, "healthCheckNodePort") != int(old_spec, "healthCheckNodePort")
     {
         errors.push(FieldError::forbidden(path.child("healthCheckNodePort"), IMMUTABLE));
@@ -519,9 +519,9 @@ fn slice_address(errors: &mut Errors, address: &str, family: &str, path: &Path, 
             non_special_ip(errors, address, address_path);
         }
         "FQDN" => {
-            let bare = address.strip_suffix('.').unwrap_or(address);
-            invalid_all(errors, address_path, address, names::dns1123_subdomain(bare));
-            if !bare.contains('.') {
+            let domain = address.strip_suffix('.').unwrap_or(address);
+            invalid_all(errors, address_path, address, names::dns1123_subdomain(domain));
+            if !domain.contains('.') {
                 let detail = "should be a domain with at least two segments separated by dots";
                 errors.push(FieldError::invalid(address_path, address, detail));
             }

@@ -22,13 +22,13 @@ fn access_modes(errors: &mut Errors, spec: &Value, path: &Path) {
         errors.push(FieldError::required(&access_modes_path, "at least 1 access mode is required"));
     }
 
-    let named: Vec<&str> = modes.iter().filter_map(Value::as_str).collect();
-    for mode in &named {
+    let mode_names: Vec<&str> = modes.iter().filter_map(Value::as_str).collect();
+    for mode in &mode_names {
         if !ACCESS_MODES.contains(mode) {
             errors.push(FieldError::not_supported(&access_modes_path, *mode, &ACCESS_MODES));
         }
     }
-    if named.contains(&"ReadWriteOncePod") && named.iter().any(|mode| *mode != "ReadWriteOncePod") {
+    if mode_names.contains(&"ReadWriteOncePod") && mode_names.iter().any(|mode| *mode != "ReadWriteOncePod") {
         errors.push(FieldError::forbidden(&access_modes_path, "may not use ReadWriteOncePod with other access modes"));
     }
 }
@@ -67,15 +67,15 @@ fn data_sources(errors: &mut Errors, spec: &Value, path: &Path) {
     }
 
     for source in ["dataSource", "dataSourceRef"] {
-        if let Some(found) = some(spec, source) {
+        if let Some(object_ref) = some(spec, source) {
             let source_path = path.child(source);
-            required(errors, found, "name", &source_path);
-            required(errors, found, "kind", &source_path);
-            formatted_or_empty(errors, found, "apiGroup", &source_path, names::dns1123_subdomain);
-            formatted_or_empty(errors, found, "namespace", &source_path, names::dns1123_label);
-            if text(found, "apiGroup").is_empty() && text(found, "kind") != "PersistentVolumeClaim" {
+            required(errors, object_ref, "name", &source_path);
+            required(errors, object_ref, "kind", &source_path);
+            formatted_or_empty(errors, object_ref, "apiGroup", &source_path, names::dns1123_subdomain);
+            formatted_or_empty(errors, object_ref, "namespace", &source_path, names::dns1123_label);
+            if text(object_ref, "apiGroup").is_empty() && text(object_ref, "kind") != "PersistentVolumeClaim" {
                 let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-                errors.push(FieldError::invalid(&source_path, text(found, "kind"), detail));
+                errors.push(FieldError::invalid(&source_path, text(object_ref, "kind"), detail));
             }
         }
     }
@@ -151,7 +151,7 @@ pub(crate) fn claim_status(errors: &mut Errors, object: &Value) {
 
     let status = field(object, "status");
     let path = Path::new("status");
-    let is_valid_name = |errors: &mut Errors, key: &str, name: &str| {
+    let check_name = |errors: &mut Errors, key: &str, name: &str| {
         let mut problems = names::qualified_name(name);
         if problems.is_empty() && name != "storage" && (!name.contains('/') || name.contains("kubernetes.io/")) {
             problems.push("must be storage or have a domain".into());
@@ -164,14 +164,15 @@ pub(crate) fn claim_status(errors: &mut Errors, object: &Value) {
     for key in ["capacity", "allocatedResources"] {
         for (name, amount) in entries(status, key) {
             let is_negative = Quantity::from_value(amount).is_some_and(|amount| amount.sign() == Ordering::Less);
-            if (key == "capacity" || is_valid_name(errors, key, name)) && is_negative {
+            let has_valid_name = key == "capacity" || check_name(errors, key, name);
+            if has_valid_name && is_negative {
                 errors.push(FieldError::invalid(path.child(key).key(name), amount.clone(), NEGATIVE));
             }
         }
     }
     for (name, state) in entries(status, "allocatedResourceStatuses") {
-        if is_valid_name(errors, "allocatedResourceStatuses", name) && !RESIZE_STATES.iter().any(|known| state == known)
-        {
+        let has_valid_name = check_name(errors, "allocatedResourceStatuses", name);
+        if has_valid_name && !RESIZE_STATES.iter().any(|supported| state == supported) {
             errors.push(FieldError::not_supported(
                 path.child("allocatedResourceStatuses"),
                 state.clone(),
@@ -303,8 +304,8 @@ fn volume_source(errors: &mut Errors, spec: &Value, path: &Path) {
         }
     }
 
-    let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
-    if path_is_root && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
+    let is_root_path = meta::str_at(spec, &["hostPath", "path"]) == "/";
+    if is_root_path && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
     }
@@ -335,10 +336,10 @@ pub(crate) fn volume_update(errors: &mut Errors, new: &Value, old: &Value) {
     let is_moved = skiff_types::volume_moves::is_switch(new, old);
     let is_same = |kind: &str| match (some(spec, kind), some(old_spec, kind)) {
         _ if kind == "csi" && is_moved => true,
-        (Some(now), Some(before)) if kind == "csi" && meta::at(old_spec, &expand_secret).is_none() => {
-            meta::equal_except(now, before, &expand_secret[1..])
+        (Some(new_source), Some(old_source)) if kind == "csi" && meta::at(old_spec, &expand_secret).is_none() => {
+            meta::equal_except(new_source, old_source, &expand_secret[1..])
         }
-        (now, before) => now == before,
+        (new_source, old_source) => new_source == old_source,
     };
     if !SOURCES.into_iter().all(is_same) {
         let detail = "spec.persistentvolumesource is immutable after creation";
@@ -370,7 +371,8 @@ pub(crate) fn storage_class(errors: &mut Errors, object: &Value) {
     // Upstream reports an empty term as a duplicate.
     let mut terms = BTreeSet::from([BTreeMap::new()]);
     for (term, term_path) in indexed(object, "allowedTopologies", &root) {
-        if !terms.insert(topology_term(errors, term, &term_path)) {
+        let requirements = topology_term(errors, term, &term_path);
+        if !terms.insert(requirements) {
             errors.push(FieldError::duplicate(term_path.child("matchLabelExpressions"), ""));
         }
     }

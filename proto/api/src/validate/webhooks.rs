@@ -13,7 +13,7 @@ use skiff_types::meta::names;
 use std::collections::HashSet;
 
 /// Supported review versions.
-const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
+const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
 /// The webhooks of a configuration.
@@ -82,7 +82,7 @@ fn qualified_name(errors: &mut Errors, name: &str, path: &Path) {
 /// Validates the review versions that a webhook accepts.
 pub(crate) fn review_versions(errors: &mut Errors, versions: &[Value], path: &Path) {
     if versions.is_empty() {
-        errors.push(FieldError::required(path, format!("must specify one of {}", REVIEWS.join(", "))));
+        errors.push(FieldError::required(path, format!("must specify one of {}", REVIEW_VERSIONS.join(", "))));
         return;
     }
 
@@ -96,8 +96,8 @@ pub(crate) fn review_versions(errors: &mut Errors, versions: &[Value], path: &Pa
         }
     }
 
-    if !names.iter().any(|version| REVIEWS.contains(version)) {
-        let detail = format!("must include at least one of {}", REVIEWS.join(", "));
+    if !names.iter().any(|version| REVIEW_VERSIONS.contains(version)) {
+        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.push(FieldError::invalid(path, versions.to_vec(), detail));
     }
 }
@@ -106,7 +106,7 @@ pub(crate) fn review_versions(errors: &mut Errors, versions: &[Value], path: &Pa
 pub(crate) fn client(errors: &mut Errors, config: &Value, path: &Path) {
     match (some(config, "url").and_then(Value::as_str), some(config, "service")) {
         (Some(address), None) => url(errors, address, &path.child("url")),
-        (None, Some(found)) => service(errors, found, &path.child("service")),
+        (None, Some(service_ref)) => service(errors, service_ref, &path.child("service")),
         _ => errors.push(FieldError::required(path, "exactly one of url or service is required")),
     }
 }
@@ -160,8 +160,8 @@ fn service(errors: &mut Errors, service: &Value, service_path: &Path) {
         errors.push(FieldError::invalid(&url_path, path, "must start with a '/'"));
     }
 
-    let inner = path.get(1..).unwrap_or_default();
-    for (i, segment) in inner.strip_suffix('/').unwrap_or(inner).split('/').enumerate() {
+    let relative = path.get(1..).unwrap_or_default();
+    for (i, segment) in relative.strip_suffix('/').unwrap_or(relative).split('/').enumerate() {
         if segment.is_empty() {
             errors.push(FieldError::invalid(&url_path, path, format!("segment[{i}] may not be empty")));
             continue;

@@ -18,10 +18,10 @@ const MISMATCH: &str = "`selector` does not match template `labels`";
 struct TemplateRules {
     /// The kind named in the `activeDeadlineSeconds` error.
     kind: &'static str,
-    restart: &'static [&'static str],
+    restart_policies: &'static [&'static str],
 }
 
-fn selector_of(errors: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Option<LabelSelector> {
+fn selector_of(errors: &mut Errors, spec: &Value, path: &Path, empty_detail: &str) -> Option<LabelSelector> {
     let selector_path = path.child("selector");
     let Some(selector) = some(spec, "selector") else {
         errors.push(FieldError::required(selector_path, ""));
@@ -29,13 +29,13 @@ fn selector_of(errors: &mut Errors, spec: &Value, path: &Path, empty: &str) -> O
     };
 
     let parsed = parsed_selector(errors, selector, &selector_path);
-    let blank = |key: &str| {
+    let is_blank = |key: &str| {
         selector.get(key).is_none_or(|value| {
             value.as_object().is_none_or(Map::is_empty) && value.as_array().is_none_or(Vec::is_empty)
         })
     };
-    if blank("matchLabels") && blank("matchExpressions") {
-        errors.push(FieldError::invalid(&selector_path, selector.clone(), empty));
+    if is_blank("matchLabels") && is_blank("matchExpressions") {
+        errors.push(FieldError::invalid(&selector_path, selector.clone(), empty_detail));
     }
     if parsed.is_none() {
         errors.push(FieldError::invalid(&selector_path, selector.clone(), "invalid label selector"));
@@ -56,11 +56,11 @@ fn template(errors: &mut Errors, spec: &Value, selector: &LabelSelector, rules: 
     let pod_spec = template.get("spec").unwrap_or(&null);
     let policy = text(pod_spec, "restartPolicy");
     let is_known = matches!(policy, "Always" | "Never" | "OnFailure");
-    if is_known && !rules.restart.contains(&policy) {
+    if is_known && !rules.restart_policies.contains(&policy) {
         errors.push(FieldError::not_supported(
             template_path.child("spec").child("restartPolicy"),
             policy,
-            rules.restart,
+            rules.restart_policies,
         ));
     }
     if some(pod_spec, "activeDeadlineSeconds").is_some() {
@@ -77,7 +77,7 @@ pub(crate) fn deployment(errors: &mut Errors, object: &Value) {
     let (spec, path) = spec_of(object);
     non_negative(errors, spec, "replicas", &path);
     if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
-        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
+        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart_policies: &["Always"] }, &path);
     }
 
     strategy(errors, spec.get("strategy").unwrap_or(&Value::Null), &path.child("strategy"));
@@ -126,7 +126,7 @@ pub(crate) fn replica_set(errors: &mut Errors, object: &Value) {
     non_negative(errors, spec, "replicas", &path);
     non_negative(errors, spec, "minReadySeconds", &path);
     if let Some(selector) = selector_of(errors, spec, &path, "empty selector is invalid for deployment") {
-        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart: &["Always"] }, &path);
+        template(errors, spec, &selector, &TemplateRules { kind: "ReplicaSet", restart_policies: &["Always"] }, &path);
     }
 }
 
@@ -149,7 +149,13 @@ pub(crate) fn replication_controller(errors: &mut Errors, object: &Value) {
     }
 
     let selector = selector.map(LabelSelector::from_map).unwrap_or_default();
-    template(errors, spec, &selector, &TemplateRules { kind: "ReplicationController", restart: &["Always"] }, &path);
+    template(
+        errors,
+        spec,
+        &selector,
+        &TemplateRules { kind: "ReplicationController", restart_policies: &["Always"] },
+        &path,
+    );
 }
 
 pub(crate) fn daemon_set(errors: &mut Errors, object: &Value) {
@@ -168,7 +174,7 @@ pub(crate) fn daemon_set(errors: &mut Errors, object: &Value) {
     }
 
     let selector = selector.unwrap_or_else(LabelSelector::everything);
-    template(errors, spec, &selector, &TemplateRules { kind: "DaemonSet", restart: &["Always"] }, &path);
+    template(errors, spec, &selector, &TemplateRules { kind: "DaemonSet", restart_policies: &["Always"] }, &path);
     non_negative(errors, spec, "minReadySeconds", &path);
     daemon_strategy(errors, spec, &path.child("updateStrategy"));
     non_negative(errors, spec, "revisionHistoryLimit", &path);
@@ -247,7 +253,7 @@ pub(crate) fn stateful_set(errors: &mut Errors, object: &Value) {
         storage::claim_spec(errors, claim.get("spec").unwrap_or(&Value::Null), &claim_path.child("spec"));
     }
     if let Some(selector) = selector {
-        let rules = TemplateRules { kind: "StatefulSet", restart: &["Always"] };
+        let rules = TemplateRules { kind: "StatefulSet", restart_policies: &["Always"] };
         template_with_claims(errors, spec, &selector, &rules, &path);
     }
     non_negative(errors, spec, "revisionHistoryLimit", &path);
@@ -326,7 +332,7 @@ pub(crate) fn same_selector(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 pub(crate) fn stateful_set_update(errors: &mut Errors, new: &Value, old: &Value) {
-    const MAY_CHANGE: [&str; 8] = [
+    const MUTABLE_FIELDS: [&str; 8] = [
         "replicas",
         "ordinals",
         "template",
@@ -339,7 +345,7 @@ pub(crate) fn stateful_set_update(errors: &mut Errors, new: &Value, old: &Value)
 
     let immutable_part = |object: &Value| {
         let mut spec = meta::map_at(object, &["spec"]).cloned().unwrap_or_default();
-        spec.retain(|key, _| !MAY_CHANGE.contains(&key.as_str()));
+        spec.retain(|key, _| !MUTABLE_FIELDS.contains(&key.as_str()));
         for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten() {
             // Earlier releases stored both fields.
             crate::defaults::storage::pair_data_sources(claim);

@@ -26,7 +26,9 @@ pub(super) fn is_set(schema: &Value, key: &str) -> bool {
     };
     let has_no_zero =
         matches!(key, "default" | "items" | "not" | "additionalProperties" | "additionalItems" | LIST_TYPE | MAP_TYPE);
-    some(schema, key).is_some_and(|value| has_no_zero || *value != false && *value != "" && !is_empty(value))
+    let is_zero = |value: &Value| *value == false || *value == "" || is_empty(value);
+
+    some(schema, key).is_some_and(|value| has_no_zero || !is_zero(value))
 }
 
 /// Validates a schema recursively. Returns whether it is well-formed enough for the structural checks.
@@ -37,7 +39,7 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path, depth: usi
         return false;
     }
 
-    let mut is_readable = check_supported(errors, schema, path);
+    let mut is_well_formed = check_supported(errors, schema, path);
     if !text(schema, "type").is_empty() {
         one_of(errors, schema, "type", path, &TYPES);
     }
@@ -56,22 +58,24 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path, depth: usi
     topology(errors, schema, path);
 
     for key in ["items", "additionalProperties", "not"] {
-        if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
-            is_readable &= check(errors, inner, &path.child(key), depth + 1);
+        if let Some(subschema) = some(schema, key).filter(|subschema| subschema.is_object()) {
+            is_well_formed &= check(errors, subschema, &path.child(key), depth + 1);
         }
     }
-    for (name, inner) in entries(schema, "properties") {
-        is_readable &= check(errors, inner, &path.child("properties").key(name), depth + 1);
+    for (name, subschema) in entries(schema, "properties") {
+        is_well_formed &= check(errors, subschema, &path.child("properties").key(name), depth + 1);
     }
-    for (inner, inner_path) in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path)) {
-        is_readable &= check(errors, inner, &inner_path, depth + 1);
+    for (subschema, subschema_path) in
+        ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path))
+    {
+        is_well_formed &= check(errors, subschema, &subschema_path, depth + 1);
     }
-    is_readable
+    is_well_formed
 }
 
 /// Reports JSON Schema features that CRDs do not support. Returns true if there are none.
 fn check_supported(errors: &mut Errors, schema: &Value, path: &Path) -> bool {
-    let before = errors.len();
+    let error_count = errors.len();
     for key in ["id", "$ref", "definitions", "dependencies", "patternProperties", "additionalItems"] {
         if is_set(schema, key) {
             errors.push(FieldError::forbidden(path.child(key), format!("{key} is not supported")));
@@ -84,7 +88,7 @@ fn check_supported(errors: &mut Errors, schema: &Value, path: &Path) -> bool {
         errors.push(FieldError::invalid(path.child(PRESERVE), false, "must be true or undefined"));
     }
 
-    errors.len() == before
+    errors.len() == error_count
 }
 
 fn additional_properties(errors: &mut Errors, schema: &Value, path: &Path) {
@@ -122,12 +126,12 @@ fn topology(errors: &mut Errors, schema: &Value, path: &Path) {
     }
 
     // Lists are atomic by default, but objects are not.
-    let granular = match text(items, "type") {
+    let granular_key = match text(items, "type") {
         "array" if !matches!(text(items, LIST_TYPE), "" | "atomic") => Some(LIST_TYPE),
         "object" if text(items, MAP_TYPE) != "atomic" => Some(MAP_TYPE),
         _ => None,
     };
-    match (list_type, granular) {
+    match (list_type, granular_key) {
         ("set", Some(key)) => {
             let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
             errors.push(FieldError::invalid(items_path.child(key), shown(items, LIST_TYPE), detail));
@@ -153,7 +157,7 @@ fn map_keys(errors: &mut Errors, schema: &Value, path: &Path) {
         errors.push(FieldError::invalid(items_path.child("type"), text(items, "type"), detail));
     }
 
-    let mandatory: HashSet<&str> = strings(items, "required").collect();
+    let required_keys: HashSet<&str> = strings(items, "required").collect();
     let mut seen = HashSet::new();
     for key in strings(schema, MAP_KEYS) {
         let property = some(field(items, "properties"), key);
@@ -169,7 +173,7 @@ fn map_keys(errors: &mut Errors, schema: &Value, path: &Path) {
             let detail = format!("{prefix} must be a scalar");
             errors.push(FieldError::invalid(key_path.child("type"), text(property, "type"), detail));
         }
-        if !mandatory.contains(key) && some(property, "default").is_none() {
+        if !required_keys.contains(key) && some(property, "default").is_none() {
             let detail = format!("{prefix} must have a default or be a required property");
             errors.push(FieldError::required(key_path.child("default"), detail));
         }

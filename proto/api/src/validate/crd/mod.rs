@@ -148,11 +148,12 @@ fn schemas(object: &Value) -> Vec<(&Value, Path)> {
 /// Unchanged schemas are also skipped, so that rules accepted by another server version remain valid.
 pub(crate) fn rules(errors: &mut Errors, object: &Value, old: Option<&Value>) {
     let old: Vec<&Value> = old.map(schemas).unwrap_or_default().into_iter().map(|(schema, _)| schema).collect();
-    let is_wrong = |schema_path: &Path| errors.iter().any(|error| error.field.starts_with(&String::from(schema_path)));
-    let new =
-        schemas(object).into_iter().filter(|(schema, schema_path)| !old.contains(schema) && !is_wrong(schema_path));
-    let new: Vec<_> = new.collect();
-    rules::check(errors, &new);
+    let has_errors =
+        |schema_path: &Path| errors.iter().any(|error| error.field.starts_with(&String::from(schema_path)));
+    let changed_schemas =
+        schemas(object).into_iter().filter(|(schema, schema_path)| !old.contains(schema) && !has_errors(schema_path));
+    let changed_schemas: Vec<_> = changed_schemas.collect();
+    rules::check(errors, &changed_schemas);
 }
 
 fn group(errors: &mut Errors, group: &str, path: &Path) {
@@ -179,8 +180,8 @@ fn version(errors: &mut Errors, version: &Value, path: &Path) {
         errors.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
     }
     let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
-    if let Some(warning) = warning.filter(|text| text.is_empty() || text.len() > 256 || text.contains(char::is_control))
-    {
+    let is_malformed = |text: &str| text.is_empty() || text.len() > 256 || text.contains(char::is_control);
+    if let Some(warning) = warning.filter(|text| is_malformed(text)) {
         let detail = "must be 1 to 256 bytes of printable characters";
         errors.push(FieldError::invalid(path.child("deprecationWarning"), warning, detail));
     }
@@ -194,8 +195,8 @@ fn field_path(errors: &mut Errors, object: &Value, key: &str, roots: &[&str], ob
         _ if path.contains('[') => "should not contain \"[]\" or array index notation".to_string(),
         None => "should be a json path under the object, such as .spec.replicas".to_string(),
         Some(_) if !roots.iter().any(|root| path.starts_with(root)) => {
-            let shown: Vec<String> = roots.iter().map(|root| root.trim_end_matches('.').to_string()).collect();
-            format!("should be a json path under {}", shown.join(" or "))
+            let root_names: Vec<String> = roots.iter().map(|root| root.trim_end_matches('.').to_string()).collect();
+            format!("should be a json path under {}", root_names.join(" or "))
         }
         Some(_) => return,
     };
@@ -260,11 +261,11 @@ fn selectable(errors: &mut Errors, fields: &[Value], schema: Option<&Value>, pat
 
         let parsed = JsonPath::parse(json_path).ok();
         let names = parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default();
-        let found = names
+        let field_schema = names
             .iter()
             .try_fold(schema.unwrap_or(&Value::Null), |schema, name| meta::at(schema, &["properties", name]));
         let is_scalar = |schema: &Value| matches!(text(schema, "type"), "string" | "integer" | "boolean");
-        if names.is_empty() || !found.is_some_and(is_scalar) {
+        if names.is_empty() || !field_schema.is_some_and(is_scalar) {
             let detail = "is an invalid path: must be a string, boolean or integer field in the schema";
             errors.push(FieldError::invalid(selector_path, json_path, detail));
         } else if names[0] == "metadata" {
@@ -293,13 +294,13 @@ pub(crate) fn accepted_names(errors: &mut Errors, object: &Value) {
 }
 
 fn name_formats(errors: &mut Errors, names: &Value, path: &Path) {
-    let label = |errors: &mut Errors, value: &str, lower: &str, name_path: Path| {
+    let check_label = |errors: &mut Errors, value: &str, lower: &str, name_path: Path| {
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(lower) };
         invalid_all(errors, &name_path, value, problems);
     };
 
     for key in ["plural", "singular"] {
-        label(errors, text(names, key), text(names, key), path.child(key));
+        check_label(errors, text(names, key), text(names, key), path.child(key));
     }
     for key in ["kind", "listKind"] {
         let value = text(names, key);
@@ -385,13 +386,13 @@ pub(crate) fn change(errors: &mut Errors, new: &Value, old: &Value) {
     let is_established = conditions
         .iter()
         .any(|condition| text(condition, "type") == CONDITION_ESTABLISHED && text(condition, "status") == "True");
-    let fixed: &[&[&str]] = if is_established {
+    let immutable_paths: &[&[&str]] = if is_established {
         &[&["spec", "scope"], &["spec", "names", "kind"], &["spec", "group"], &["spec", "names", "plural"]]
     } else {
         &[&["spec", "group"], &["spec", "names", "plural"]]
     };
 
-    for path in fixed.iter().filter(|path| meta::at(new, path) != meta::at(old, path)) {
+    for path in immutable_paths.iter().filter(|path| meta::at(new, path) != meta::at(old, path)) {
         errors.push(FieldError::invalid(path.join("."), meta::str_at(new, path), IMMUTABLE));
     }
 }

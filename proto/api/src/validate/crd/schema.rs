@@ -22,28 +22,28 @@ enum Level {
 }
 
 pub(super) fn check(errors: &mut Errors, schema: &Value, path: &Path) {
-    let first = errors.len();
+    let initial_count = errors.len();
     if flag(schema, "nullable") {
         errors.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
 
     // This also bounds the recursion depth of the checks below.
-    let is_readable = keywords::check(errors, schema, path, 0);
-    if is_readable && names_dialect(schema) {
-        if errors.len() == first {
+    let is_well_formed = keywords::check(errors, schema, path, 0);
+    if is_well_formed && has_schema_keyword(schema) {
+        if errors.len() == initial_count {
             errors.push(FieldError::invalid(path, "", "$schema is not supported"));
         }
-    } else if is_readable {
-        let before = errors.len();
+    } else if is_well_formed {
+        let error_count = errors.len();
         structure(errors, schema, Level::Root, path);
-        for (inner, inner_path) in compositions(schema, path) {
-            check_declared(errors, inner, &inner_path, schema, path);
+        for (subschema, subschema_path) in compositions(schema, path) {
+            check_declared(errors, subschema, &subschema_path, schema, path);
         }
-        if errors.len() == before {
+        if errors.len() == error_count {
             defaults(errors, schema, path);
         }
     }
-    errors.truncate(first + PROBLEMS_MAX);
+    errors.truncate(initial_count + PROBLEMS_MAX);
 }
 
 fn structure(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
@@ -56,11 +56,11 @@ fn structure(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
         }
         None => {}
     }
-    if let Some(inner) = some(schema, "additionalProperties").filter(|inner| inner.is_object()) {
-        structure(errors, inner, Level::Field, &path.child("additionalProperties"));
+    if let Some(subschema) = some(schema, "additionalProperties").filter(|subschema| subschema.is_object()) {
+        structure(errors, subschema, Level::Field, &path.child("additionalProperties"));
     }
-    for (name, inner) in entries(schema, "properties") {
-        structure(errors, inner, Level::Field, &path.child("properties").key(name));
+    for (name, subschema) in entries(schema, "properties") {
+        structure(errors, subschema, Level::Field, &path.child("properties").key(name));
     }
 
     for key in [PRESERVE, EMBEDDED].into_iter().filter(|key| flag(schema, key) && flag(schema, INT_OR_STRING)) {
@@ -69,7 +69,7 @@ fn structure(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
     if level == Level::Root || flag(schema, EMBEDDED) {
         resource(errors, schema, level == Level::Root, path);
     }
-    narrowings(errors, schema, path, true);
+    check_compositions(errors, schema, path, true);
 }
 
 fn kind(errors: &mut Errors, schema: &Value, level: Level, path: &Path) {
@@ -101,26 +101,26 @@ fn resource(errors: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
     }
 
     for (name, kind) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
-        let Some(inner) = some(field(schema, "properties"), name) else { continue };
+        let Some(subschema) = some(field(schema, "properties"), name) else { continue };
         let property_path = path.child("properties").key(name);
-        if text(inner, "type") != kind {
+        if text(subschema, "type") != kind {
             errors.push(FieldError::invalid(
                 property_path.child("type"),
-                text(inner, "type"),
+                text(subschema, "type"),
                 format!("must be {kind}"),
             ));
         }
-        if is_root && some(inner, "default").is_some() {
+        if is_root && some(subschema, "default").is_some() {
             errors.push(FieldError::forbidden(
                 property_path.child("default"),
                 format!("must not be set in top-level {name}"),
             ));
         }
 
-        let open = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
+        let restricting_keywords = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
         let restricts_more = || {
-            entries(inner, "properties").any(|(key, _)| !matches!(key, "name" | "generateName"))
-                || open.iter().any(|key| is_set(inner, key))
+            entries(subschema, "properties").any(|(key, _)| !matches!(key, "name" | "generateName"))
+                || restricting_keywords.iter().any(|key| is_set(subschema, key))
         };
         if is_root && name == "metadata" && restricts_more() {
             let detail =
@@ -132,31 +132,31 @@ fn resource(errors: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
 
 fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (&'a Value, Path)> {
     let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path));
-    listed.chain(some(schema, "not").map(|inner| (inner, path.child("not"))))
+    listed.chain(some(schema, "not").map(|subschema| (subschema, path.child("not"))))
 }
 
 /// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the
 /// first `allOf`.
-fn narrowings(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+fn check_compositions(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
     let is_type = |branch: &Value, kind: &str| {
         skiff_types::meta::equal_except(branch, &json!({"type": kind}), &["example", "externalDocs"])
     };
     let are_types =
         |types: &[Value]| matches!(types, [first, second] if is_type(first, "integer") && is_type(second, "string"));
-    let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
-        .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
+    let [own_types, first_all_of_types] = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
+        .map(|parent| some(parent, "anyOf").filter(|_| allows_types && are_types(list(parent, "anyOf"))));
 
-    for (inner, inner_path) in compositions(schema, path) {
-        if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|branch| std::ptr::eq(branch, inner)) {
+    for (subschema, subschema_path) in compositions(schema, path) {
+        if own_types.is_some() && list(schema, "anyOf").iter().any(|branch| std::ptr::eq(branch, subschema)) {
             continue;
         }
-        let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, inner));
-        narrowing(errors, inner, &inner_path, is_first && spelled_out[1].is_some());
+        let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, subschema));
+        check_composition_branch(errors, subschema, &subschema_path, is_first && first_all_of_types.is_some());
     }
 }
 
 /// A schema in a composition may restrict values, but not describe them.
-fn narrowing(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+fn check_composition_branch(errors: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
     const DESCRIBING: [&str; 13] = [
         "type",
         "additionalProperties",
@@ -177,38 +177,38 @@ fn narrowing(errors: &mut Errors, schema: &Value, path: &Path, allows_types: boo
         errors.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
     }
 
-    for (name, inner) in entries(schema, "properties") {
+    for (name, subschema) in entries(schema, "properties") {
         let property_path = path.child("properties").key(name);
         if name == "metadata" {
             errors.push(FieldError::forbidden(&property_path, "must not be specified in a nested context"));
         }
-        narrowing(errors, inner, &property_path, false);
+        check_composition_branch(errors, subschema, &property_path, false);
     }
-    if let Some(inner) = some(schema, "items") {
-        narrowing(errors, inner, &path.child("items"), false);
+    if let Some(subschema) = some(schema, "items") {
+        check_composition_branch(errors, subschema, &path.child("items"), false);
     }
-    narrowings(errors, schema, path, allows_types);
+    check_compositions(errors, schema, path, allows_types);
 }
 
 /// Every field in a root composition must also be declared in `outer`. Upstream checks no other compositions.
 fn check_declared(errors: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
-    for (inner, inner_path) in compositions(schema, path) {
-        check_declared(errors, inner, &inner_path, outer, outer_path);
+    for (subschema, subschema_path) in compositions(schema, path) {
+        check_declared(errors, subschema, &subschema_path, outer, outer_path);
     }
 
-    let properties = entries(schema, "properties").map(|(name, inner)| {
+    let properties = entries(schema, "properties").map(|(name, subschema)| {
         let declared = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
-        (inner, path.child("properties").key(name), declared, outer_path.child("properties").key(name))
+        (subschema, path.child("properties").key(name), declared, outer_path.child("properties").key(name))
     });
     let items = some(schema, "items")
-        .map(|inner| (inner, path.child("items"), some(outer, "items"), outer_path.child("items")));
+        .map(|subschema| (subschema, path.child("items"), some(outer, "items"), outer_path.child("items")));
 
-    for (inner, inner_path, declared, declared_path) in properties.chain(items) {
+    for (subschema, subschema_path, declared, declared_path) in properties.chain(items) {
         match declared {
-            Some(declared) => check_declared(errors, inner, &inner_path, declared, &declared_path),
+            Some(declared) => check_declared(errors, subschema, &subschema_path, declared, &declared_path),
             None => errors.push(FieldError::required(
                 declared_path,
-                format!("because it is defined in {}", String::from(inner_path)),
+                format!("because it is defined in {}", String::from(subschema_path)),
             )),
         }
     }
@@ -217,8 +217,8 @@ fn check_declared(errors: &mut Errors, schema: &Value, path: &Path, outer: &Valu
 /// Defaults must be valid against their own schema.
 fn defaults(errors: &mut Errors, schema: &Value, path: &Path) {
     if let Some(default) = some(schema, "default") {
-        let mut found = Vec::new();
-        Constraints::read(schema).check(default, None, &mut found);
+        let mut violations = Vec::new();
+        Constraints::read(schema).check(default, None, &mut violations);
         let default_path = String::from(path.child("default"));
         let kind = text(schema, "type");
         if !kind.is_empty() && !keywords::TYPES.contains(&kind) {
@@ -227,21 +227,21 @@ fn defaults(errors: &mut Errors, schema: &Value, path: &Path) {
         if has_unknown_fields(schema, default) {
             errors.push(FieldError::invalid(&default_path, default.clone(), "must not have unknown fields"));
         }
-        let below = |field: &str| {
+        let full_path = |field: &str| {
             if field.is_empty() || field == "<nil>" { default_path.clone() } else { format!("{default_path}.{field}") }
         };
-        errors.extend(found.into_iter().map(|error| {
-            let field = below(&error.field);
+        errors.extend(violations.into_iter().map(|error| {
+            let field = full_path(&error.field);
             error.at(field)
         }));
     }
 
-    for (key, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-        defaults(errors, inner, &path.child("properties").key(key));
+    for (key, subschema) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
+        defaults(errors, subschema, &path.child("properties").key(key));
     }
     for key in ["items", "additionalProperties"] {
-        if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
-            defaults(errors, inner, &path.child(key));
+        if let Some(subschema) = some(schema, key).filter(|subschema| subschema.is_object()) {
+            defaults(errors, subschema, &path.child(key));
         }
     }
 }
@@ -252,24 +252,24 @@ fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
         .or(some(schema, "additionalProperties"))
     {
         _ if flag(schema, EMBEDDED) && matches!(key.as_str(), "apiVersion" | "kind" | "metadata") => false,
-        Some(inner) => inner.is_object() && has_unknown_fields(inner, member),
+        Some(subschema) => subschema.is_object() && has_unknown_fields(subschema, member),
         None => !flag(schema, PRESERVE),
     };
     match value {
         Value::Object(members) => members.iter().any(is_unknown),
         Value::Array(items) => {
-            some(schema, "items").is_some_and(|inner| items.iter().any(|item| has_unknown_fields(inner, item)))
+            some(schema, "items").is_some_and(|subschema| items.iter().any(|item| has_unknown_fields(subschema, item)))
         }
         _ => false,
     }
 }
 
 /// Whether `$schema` is set anywhere in the schema.
-fn names_dialect(schema: &Value) -> bool {
+fn has_schema_keyword(schema: &Value) -> bool {
     let single = ["items", "additionalProperties", "not"].into_iter().filter_map(|key| some(schema, key));
     let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| list(schema, key));
-    let properties = entries(schema, "properties").map(|(_, inner)| inner);
-    is_set(schema, "$schema") || single.chain(listed).chain(properties).any(names_dialect)
+    let properties = entries(schema, "properties").map(|(_, subschema)| subschema);
+    is_set(schema, "$schema") || single.chain(listed).chain(properties).any(has_schema_keyword)
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ pub(super) fn values(errors: &mut Errors, pod: &Value, path: &Path) {
         let mut invalid = |detail: &str| errors.push(FieldError::invalid(path.key(key), value, detail));
         if let Some(container) = key.strip_prefix(APP_ARMOR_PREFIX) {
             let names = || all_containers(spec, path).map(|(container, _)| text(container, "name"));
-            if !containers.get_or_insert_with(|| names().collect()).contains(container) {
+            let container_names = containers.get_or_insert_with(|| names().collect());
+            if !container_names.contains(container) {
                 invalid("container not found");
             }
             if !value.is_empty() && profile_of_annotation(value).is_none() {
@@ -68,7 +69,7 @@ pub(super) fn match_fields(errors: &mut Errors, pod: &Value, spec_path: &Path) {
 
     let spec = field(pod, "spec");
     let mut compare =
-        |annotated: Option<Option<Value>>, field_profile: Option<&Value>, holder_path: &Path, key: &str| {
+        |annotated: Option<Option<Value>>, field_profile: Option<&Value>, parent_path: &Path, key: &str| {
             let (Some(annotated), Some(field_profile)) = (annotated, field_profile) else { return };
             if !matches!(text(field_profile, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
                 return;
@@ -77,12 +78,12 @@ pub(super) fn match_fields(errors: &mut Errors, pod: &Value, spec_path: &Path) {
             let parts: &[&str] =
                 if text(field_profile, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
             if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(field_profile, part)) {
-                let part_path = holder_path.child("securityContext").child(key).child(part);
+                let part_path = parent_path.child("securityContext").child(key).child(part);
                 errors.push(FieldError::forbidden(part_path, "must match the profile in the annotation"));
             }
         };
 
-    let profile = |holder, key| some(field(holder, "securityContext"), key);
+    let profile = |parent, key| some(field(parent, "securityContext"), key);
     let annotated = meta::annotation(pod, SECCOMP_POD).map(seccomp_profile);
     compare(annotated, profile(spec, "seccompProfile"), spec_path, "seccompProfile");
 
@@ -109,7 +110,7 @@ pub(super) fn match_fields(errors: &mut Errors, pod: &Value, spec_path: &Path) {
 /// The mirror pod and AppArmor annotations are immutable: admission checks AppArmor profiles on create, and a node
 /// deletes a mirror pod that has no manifest.
 pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
-    let mut changed = |from: &Value, to: &Value, is_removal: bool| {
+    let mut reject_changes = |from: &Value, to: &Value, is_removal: bool| {
         for (key, value) in annotations(from) {
             let subject = match key {
                 MIRROR => "mirror pod annotation",
@@ -126,6 +127,6 @@ pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     };
 
-    changed(old, new, true);
-    changed(new, old, false);
+    reject_changes(old, new, true);
+    reject_changes(new, old, false);
 }

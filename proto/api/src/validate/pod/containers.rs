@@ -217,17 +217,17 @@ fn mounts(errors: &mut Errors, container: &Value, context: &Context, path: &Path
             errors.push(FieldError::invalid(mount_path.child("mountPath"), target, detail));
         }
 
-        let sub = text(mount, "subPath");
-        let expr = text(mount, "subPathExpr");
-        if !sub.is_empty() {
-            local_descending_path(errors, sub, &path.child("subPath"));
+        let sub_path = text(mount, "subPath");
+        let sub_path_expr = text(mount, "subPathExpr");
+        if !sub_path.is_empty() {
+            local_descending_path(errors, sub_path, &path.child("subPath"));
         }
-        if !expr.is_empty() {
-            if !sub.is_empty() {
+        if !sub_path_expr.is_empty() {
+            if !sub_path.is_empty() {
                 let detail = "subPathExpr and subPath are mutually exclusive";
-                errors.push(FieldError::invalid(mount_path.child("subPathExpr"), expr, detail));
+                errors.push(FieldError::invalid(mount_path.child("subPathExpr"), sub_path_expr, detail));
             }
-            local_descending_path(errors, expr, &path.child("subPathExpr"));
+            local_descending_path(errors, sub_path_expr, &path.child("subPathExpr"));
         }
 
         propagation(errors, mount, container, path);

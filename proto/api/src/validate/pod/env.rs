@@ -56,30 +56,30 @@ pub(crate) fn env(errors: &mut Errors, container: &Value, path: &Path) {
             let name = text(variable, "name");
             invalid_all(errors, &variable_path.child("name"), name, names::env_var_name(name));
         }
-        if let Some(from) = some(variable, "valueFrom") {
-            value_from(errors, variable, from, &variable_path.child("valueFrom"));
+        if let Some(source) = some(variable, "valueFrom") {
+            value_from(errors, variable, source, &variable_path.child("valueFrom"));
         }
     }
 }
 
-fn value_from(errors: &mut Errors, variable: &Value, from: &Value, path: &Path) {
-    let mut sources = 0;
-    if let Some(selector) = some(from, "fieldRef") {
-        sources += 1;
+fn value_from(errors: &mut Errors, variable: &Value, source: &Value, path: &Path) {
+    let mut source_count = 0;
+    if let Some(selector) = some(source, "fieldRef") {
+        source_count += 1;
         object_field(errors, selector, &ENV_FIELDS, &path.child("fieldRef"));
     }
-    if let Some(selector) = some(from, "resourceFieldRef") {
-        sources += 1;
+    if let Some(selector) = some(source, "resourceFieldRef") {
+        source_count += 1;
         resource_field(errors, selector, false, &path.child("resourceFieldRef"));
     }
     for reference in ["configMapKeyRef", "secretKeyRef"] {
-        if let Some(key) = some(from, reference) {
-            sources += 1;
+        if let Some(key) = some(source, reference) {
+            source_count += 1;
             key_selector(errors, key, &path.child(reference));
         }
     }
-    if let Some(file) = some(from, "fileKeyRef") {
-        sources += 1;
+    if let Some(file) = some(source, "fileKeyRef") {
+        source_count += 1;
         let reference_path = path.child("fileKeyRef");
         required_formatted(errors, file, "key", &reference_path, names::env_var_name);
         required_formatted(errors, file, "volumeName", &reference_path, names::dns1123_label);
@@ -88,7 +88,7 @@ fn value_from(errors: &mut Errors, variable: &Value, from: &Value, path: &Path) 
         }
     }
 
-    let problem = match sources {
+    let problem = match source_count {
         0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         _ if !text(variable, "value").is_empty() => "may not be specified when `value` is not empty",
         1 => return,
@@ -135,11 +135,13 @@ pub(crate) fn object_field(errors: &mut Errors, field: &Value, allowed: &[&str],
 
 pub(crate) fn resource_field(errors: &mut Errors, field: &Value, needs_container: bool, path: &Path) {
     let resource = text(field, "resource");
+    let is_supported =
+        RESOURCE_FIELDS.contains(&resource) || HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix));
     if needs_container && text(field, "containerName").is_empty() {
         errors.push(FieldError::required(path.child("containerName"), ""));
     } else if resource.is_empty() {
         errors.push(FieldError::required(path.child("resource"), ""));
-    } else if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) {
+    } else if !is_supported {
         errors.push(FieldError::not_supported(path.child("resource"), resource, &RESOURCE_FIELDS));
     }
 
@@ -147,18 +149,16 @@ pub(crate) fn resource_field(errors: &mut Errors, field: &Value, needs_container
     else {
         return;
     };
-    let shown = divisor.to_string();
+    let divisor_text = divisor.to_string();
     let (allowed, supported): (&[&str], &str) = match resource {
         "limits.cpu" | "requests.cpu" => (&["1m", "1"], "1m and 1 are supported with the cpu resource"),
-        _ if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix)) => {
-            return;
-        }
+        _ if !is_supported => return,
         _ => (
             &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"],
             "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the memory resource",
         ),
     };
-    if !allowed.contains(&shown.as_str()) {
+    if !allowed.contains(&divisor_text.as_str()) {
         errors.push(FieldError::invalid(path.child("divisor"), resource, format!("only divisor's values {supported}")));
     }
 }
@@ -182,12 +182,12 @@ pub(crate) fn env_from(errors: &mut Errors, container: &Value, path: &Path) {
             invalid_all(errors, &source_path.child("prefix"), prefix, names::env_var_name(prefix));
         }
 
-        let mut sources = 0;
+        let mut source_count = 0;
         for reference in ["configMapRef", "secretRef"] {
-            if let Some(from) = some(source, reference) {
-                sources += 1;
-                if required(errors, from, "name", &source_path.child(reference)) {
-                    let name = text(from, "name");
+            if let Some(object_ref) = some(source, reference) {
+                source_count += 1;
+                if required(errors, object_ref, "name", &source_path.child(reference)) {
+                    let name = text(object_ref, "name");
                     invalid_all(
                         errors,
                         &source_path.child(reference).child("name"),
@@ -197,7 +197,7 @@ pub(crate) fn env_from(errors: &mut Errors, container: &Value, path: &Path) {
                 }
             }
         }
-        match sources {
+        match source_count {
             0 => errors.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
             1 => {}
             _ => errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),

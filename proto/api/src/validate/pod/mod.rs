@@ -136,7 +136,7 @@ pub(crate) fn pod_spec(errors: &mut Errors, spec: &Value, name: &str, path: &Pat
     security::host_users(errors, spec, path);
     hostname_override(errors, spec, path);
     env::file_volumes(errors, spec, path);
-    names_of(errors, spec, path);
+    names_and_deadline(errors, spec, path);
     scheduling::tolerations(errors, list(spec, "tolerations"), &path.child("tolerations"));
     host_aliases(errors, spec, &path.child("hostAliases"));
     classes(errors, spec, path);
@@ -184,7 +184,7 @@ fn classes(errors: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-fn names_of(errors: &mut Errors, spec: &Value, path: &Path) {
+fn names_and_deadline(errors: &mut Errors, spec: &Value, path: &Path) {
     let check = |errors: &mut Errors, key: &str, rule: fn(&str) -> Vec<String>| {
         let value = text(spec, key);
         if !value.is_empty() {

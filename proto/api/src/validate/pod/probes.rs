@@ -15,9 +15,8 @@ pub(crate) fn all(errors: &mut Errors, container: &Value, context: &Context, con
         let Some(probe) = some(container, name) else { continue };
         let path = container_path.child(name);
         handler(errors, probe, context, &path);
-        for count in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
-        {
-            non_negative(errors, probe, count, &path);
+        for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
+            non_negative(errors, probe, key, &path);
         }
 
         let grace = int(probe, "terminationGracePeriodSeconds");
@@ -40,8 +39,8 @@ pub(crate) fn lifecycle(errors: &mut Errors, container: &Value, context: &Contex
     let Some(lifecycle) = some(container, "lifecycle") else { return };
     let path = container_path.child("lifecycle");
     for hook in ["postStart", "preStop"] {
-        if let Some(found) = some(lifecycle, hook) {
-            handler(errors, found, context, &path.child(hook));
+        if let Some(hook_spec) = some(lifecycle, hook) {
+            handler(errors, hook_spec, context, &path.child(hook));
         }
     }
 
@@ -64,18 +63,19 @@ fn is_linux_signal(signal: &str) -> bool {
     const NAMES: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS TERM \
         TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN RTMAX";
     let Some(name) = signal.strip_prefix("SIG") else { return false };
-    let is_real_time = |prefix: &str, last: u8| (1..=last).any(|offset| name == format!("{prefix}{offset}"));
-    NAMES.split(' ').any(|known| known == name) || is_real_time("RTMIN+", 15) || is_real_time("RTMAX-", 14)
+    let is_real_time =
+        |prefix: &str, max_offset: u8| (1..=max_offset).any(|offset| name == format!("{prefix}{offset}"));
+    NAMES.split(' ').any(|standard| standard == name) || is_real_time("RTMIN+", 15) || is_real_time("RTMAX-", 14)
 }
 
 /// Exactly one handler type must be set.
-fn handler(errors: &mut Errors, holder: &Value, context: &Context, path: &Path) {
-    let mut handlers = 0;
+fn handler(errors: &mut Errors, parent: &Value, context: &Context, path: &Path) {
+    let mut handler_count = 0;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
-        let Some(action) = some(holder, kind) else { continue };
+        let Some(action) = some(parent, kind) else { continue };
         let action_path = path.child(kind);
-        handlers += 1;
-        if handlers > 1 {
+        handler_count += 1;
+        if handler_count > 1 {
             errors.push(FieldError::forbidden(action_path, MORE_THAN_ONE));
             continue;
         }
@@ -101,7 +101,7 @@ fn handler(errors: &mut Errors, holder: &Value, context: &Context, path: &Path) 
         }
     }
 
-    if handlers == 0 {
+    if handler_count == 0 {
         errors.push(FieldError::required(path, "must specify a handler type"));
     }
 }

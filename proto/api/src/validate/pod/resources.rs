@@ -17,7 +17,7 @@ const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Integer-valued resources, in addition to extended resources.
-const COUNTED: [&str; 9] = [
+const INTEGER_RESOURCES: [&str; 9] = [
     "pods",
     "resourcequotas",
     "services",
@@ -39,7 +39,7 @@ pub(crate) fn is_extended(name: &str) -> bool {
 }
 
 fn is_integer(name: &str) -> bool {
-    is_extended(name) || COUNTED.contains(&name)
+    is_extended(name) || INTEGER_RESOURCES.contains(&name)
 }
 
 pub(crate) fn can_overcommit(name: &str) -> bool {
@@ -195,7 +195,7 @@ pub(crate) fn pod_level(errors: &mut Errors, spec: &Value, claims: &HashSet<&str
 }
 
 /// A container's claims must exist in the pod, and each may be referenced once, either entirely or per request.
-pub(crate) fn claim_references(errors: &mut Errors, resources: &Value, known: &HashSet<&str>, path: &Path) {
+pub(crate) fn claim_references(errors: &mut Errors, resources: &Value, pod_claims: &HashSet<&str>, path: &Path) {
     let mut names = HashSet::new();
     let mut seen = HashSet::new();
     for (claim, claim_path) in indexed(resources, "claims", path) {
@@ -212,7 +212,7 @@ pub(crate) fn claim_references(errors: &mut Errors, resources: &Value, known: &H
             errors.push(FieldError::duplicate(&claim_path, name));
         }
         seen.insert((name, request));
-        if !known.contains(name) {
+        if !pod_claims.contains(name) {
             let mut error = FieldError::not_found(&claim_path, name);
             error.detail = "must be one of the names in pod.spec.resourceClaims".into();
             errors.push(error);
@@ -234,9 +234,9 @@ pub(crate) fn claims(errors: &mut Errors, spec: &Value, spec_path: &Path) {
         for key in ["resourceClaimName", "resourceClaimTemplateName"] {
             formatted_if_set(errors, claim, key, &claim_path, names::dns1123_subdomain);
         }
-        let direct = some(claim, "resourceClaimName");
-        let template = some(claim, "resourceClaimTemplateName");
-        match (direct, template) {
+        let claim_name = some(claim, "resourceClaimName");
+        let template_name = some(claim, "resourceClaimTemplateName");
+        match (claim_name, template_name) {
             (Some(_), Some(_)) => {
                 let detail = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";
                 errors.push(FieldError::invalid(&claim_path, claim.clone(), detail));

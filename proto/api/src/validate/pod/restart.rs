@@ -42,16 +42,19 @@ pub(crate) fn policy(errors: &mut Errors, container: &Value, path: &Path) {
 /// Whether a rule may restart a container that exited with this code. `RestartAllContainers` always may, because the
 /// triggering exit might never appear in a status.
 pub(crate) fn may_restart_by_rule(pod: &Value, name: &str, code: i64) -> bool {
-    let fits = |codes: &Value| {
+    let matches_code = |codes: &Value| {
         let is_listed = list(codes, "values").iter().any(|value| *value == code);
         text(codes, "operator") == if is_listed { "In" } else { "NotIn" }
     };
     let mut containers =
         ["containers", "initContainers"].into_iter().flat_map(|key| meta::list_at(pod, &["spec", key]));
     containers.any(|container| {
-        let is_named = text(container, "name") == name;
+        let is_same_container = text(container, "name") == name;
         let mut rules = list(container, "restartPolicyRules").iter();
-        rules.any(|rule| text(rule, "action") == RESTART_ALL || (is_named && some(rule, "exitCodes").is_some_and(fits)))
+        rules.any(|rule| {
+            text(rule, "action") == RESTART_ALL
+                || (is_same_container && some(rule, "exitCodes").is_some_and(matches_code))
+        })
     })
 }
 

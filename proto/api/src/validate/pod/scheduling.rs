@@ -12,12 +12,12 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(crate) fn affinity(errors: &mut Errors, spec: &Value, path: &Path) {
     let Some(affinity) = some(spec, "affinity") else { return };
-    if let Some(node) = some(affinity, "nodeAffinity") {
+    if let Some(node_affinity) = some(affinity, "nodeAffinity") {
         let node_affinity_path = path.child("nodeAffinity");
-        if let Some(selector) = some(node, REQUIRED) {
+        if let Some(selector) = some(node_affinity, REQUIRED) {
             node_selector(errors, selector, &node_affinity_path.child(REQUIRED));
         }
-        for (i, term) in list(node, PREFERRED).iter().enumerate() {
+        for (i, term) in list(node_affinity, PREFERRED).iter().enumerate() {
             let term_path = node_affinity_path.child(PREFERRED).index(i);
             weight(errors, term, &term_path);
             node_selector_term(errors, term.get("preference").unwrap_or(&Value::Null), &term_path.child("preference"));
@@ -25,12 +25,12 @@ pub(crate) fn affinity(errors: &mut Errors, spec: &Value, path: &Path) {
     }
 
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(pods) = some(affinity, kind) else { continue };
+        let Some(pod_affinity) = some(affinity, kind) else { continue };
         let affinity_path = path.child(kind);
-        for (i, term) in list(pods, REQUIRED).iter().enumerate() {
+        for (i, term) in list(pod_affinity, REQUIRED).iter().enumerate() {
             pod_term(errors, term, &affinity_path.child(REQUIRED).index(i));
         }
-        for (i, weighted) in list(pods, PREFERRED).iter().enumerate() {
+        for (i, weighted) in list(pod_affinity, PREFERRED).iter().enumerate() {
             let term_path = affinity_path.child(PREFERRED).index(i);
             weight(errors, weighted, &term_path);
             pod_term(
@@ -50,9 +50,9 @@ fn weight(errors: &mut Errors, term: &Value, path: &Path) {
 }
 
 fn pod_term(errors: &mut Errors, term: &Value, path: &Path) {
-    for selector in ["labelSelector", "namespaceSelector"] {
-        if let Some(found) = some(term, selector) {
-            label_selector(errors, found, &path.child(selector));
+    for key in ["labelSelector", "namespaceSelector"] {
+        if let Some(selector) = some(term, key) {
+            label_selector(errors, selector, &path.child(key));
         }
     }
     for namespace in list(term, "namespaces") {
@@ -161,7 +161,7 @@ pub(crate) fn gates(errors: &mut Errors, spec: &Value, path: &Path) {
 pub(crate) fn spread(errors: &mut Errors, spec: &Value, path: &Path) {
     let constraints = list(spec, "topologySpreadConstraints");
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
-    let last: HashMap<_, usize> = constraints.iter().map(pair).zip(0..).collect();
+    let last_indexes: HashMap<_, usize> = constraints.iter().map(pair).zip(0..).collect();
     for (i, constraint) in constraints.iter().enumerate() {
         let constraint_path = path.index(i);
         let skew = int(constraint, "maxSkew").unwrap_or(0);
@@ -174,7 +174,7 @@ pub(crate) fn spread(errors: &mut Errors, spec: &Value, path: &Path) {
             errors.push(FieldError::required(constraint_path.child("topologyKey"), "can not be empty"));
         }
         check::one_of(errors, constraint, "whenUnsatisfiable", &constraint_path, &["DoNotSchedule", "ScheduleAnyway"]);
-        if last.get(&(key, mode)) != Some(&i) {
+        if last_indexes.get(&(key, mode)) != Some(&i) {
             let pair_path = constraint_path.child("{topologyKey, whenUnsatisfiable}");
             errors.push(FieldError::duplicate(pair_path, format!("{{{key}, {mode}}}")));
         }
@@ -204,17 +204,17 @@ pub(crate) fn spread(errors: &mut Errors, spec: &Value, path: &Path) {
 
 /// Enforces the resolver's limits: three nameservers, and 32 search domains of 2048 characters in total.
 pub(crate) fn dns_config(errors: &mut Errors, spec: &Value, spec_path: &Path) {
-    let policy_is_none = text(spec, "dnsPolicy") == "None";
+    let is_policy_none = text(spec, "dnsPolicy") == "None";
     let path = spec_path.child("dnsConfig");
     let Some(config) = some(spec, "dnsConfig") else {
-        if policy_is_none {
+        if is_policy_none {
             errors.push(FieldError::required(path, "must provide `dnsConfig` when `dnsPolicy` is None"));
         }
         return;
     };
 
     let servers = list(config, "nameservers");
-    if policy_is_none && servers.is_empty() {
+    if is_policy_none && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(path.child("nameservers"), detail));
     }
@@ -239,13 +239,13 @@ pub(crate) fn dns_config(errors: &mut Errors, spec: &Value, spec_path: &Path) {
     }
     for (i, search) in searches.iter().enumerate() {
         let search = search.as_str().unwrap_or_default();
-        let bare = search.strip_suffix('.').filter(|search| !search.is_empty()).unwrap_or(search);
+        let domain = search.strip_suffix('.').filter(|search| !search.is_empty()).unwrap_or(search);
         if search != "." {
             invalid_all(
                 errors,
                 &path.child("searches").index(i),
                 search,
-                names::dns1123_subdomain_with_underscore(bare),
+                names::dns1123_subdomain_with_underscore(domain),
             );
         }
     }

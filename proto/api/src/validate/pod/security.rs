@@ -6,7 +6,7 @@ use crate::field_error::FieldError;
 use skiff_json::{Map, Value, json};
 use std::collections::HashSet;
 
-const SYSCTL: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
+const INVALID_SYSCTL: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
 fn id(errors: &mut Errors, value: Option<i64>, path: Path) {
     if let Some(id) = value.filter(|id| !(0..=i64::from(i32::MAX)).contains(id)) {
@@ -46,14 +46,14 @@ pub(crate) fn pod(errors: &mut Errors, spec: &Value, spec_path: &Path) {
 fn host_network(errors: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, container) in list(spec, "containers").iter().enumerate() {
         for (port_index, port) in list(container, "ports").iter().enumerate() {
-            let inside = int(port, "containerPort").unwrap_or(0);
-            let outside = int(port, "hostPort").unwrap_or(0);
+            let container_port = int(port, "containerPort").unwrap_or(0);
+            let host_port = int(port, "hostPort").unwrap_or(0);
             // `hostPort` may be unset in a template. In a pod it has been defaulted.
-            if outside != 0 && inside != outside {
+            if host_port != 0 && container_port != host_port {
                 let path = spec_path.child("containers").index(i).child("ports").index(port_index).child("hostPort");
                 errors.push(FieldError::invalid(
                     path,
-                    outside,
+                    host_port,
                     "must match `containerPort` when `hostNetwork` is true",
                 ));
             }
@@ -69,12 +69,16 @@ fn sysctls(errors: &mut Errors, context: &Value, spec: &Value, path: &Path) {
         if name.is_empty() {
             errors.push(FieldError::required(&name_path, ""));
         } else if !is_sysctl(name) {
-            errors.push(FieldError::invalid(&name_path, name, SYSCTL));
+            errors.push(FieldError::invalid(&name_path, name, INVALID_SYSCTL));
         } else if !seen.insert(name) {
             errors.push(FieldError::duplicate(&name_path, name));
         }
-        if let Some(shared) = host_namespace(name).filter(|shared| flag(spec, shared)) {
-            errors.push(FieldError::invalid(&name_path, name, format!("may not be specified when '{shared}' is true")));
+        if let Some(host_field) = host_namespace(name).filter(|host_field| flag(spec, host_field)) {
+            errors.push(FieldError::invalid(
+                &name_path,
+                name,
+                format!("may not be specified when '{host_field}' is true"),
+            ));
         }
     }
 }
@@ -93,7 +97,7 @@ fn host_namespace(name: &str) -> Option<&'static str> {
 
 fn is_sysctl(name: &str) -> bool {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let segment = |segment: &str| match (segment.bytes().next(), segment.bytes().last()) {
+    let is_segment = |segment: &str| match (segment.bytes().next(), segment.bytes().last()) {
         (Some(first), Some(last)) => {
             is_alphanumeric(first)
                 && is_alphanumeric(last)
@@ -101,7 +105,7 @@ fn is_sysctl(name: &str) -> bool {
         }
         _ => false,
     };
-    name.len() <= 253 && name.split(['.', '/']).all(segment)
+    name.len() <= 253 && name.split(['.', '/']).all(is_segment)
 }
 
 fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
@@ -121,8 +125,8 @@ fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
         }
     }
 
-    let local = some(profile, "localhostProfile");
-    match (text(profile, "type"), local) {
+    let localhost_profile = some(profile, "localhostProfile");
+    match (text(profile, "type"), localhost_profile) {
         ("Localhost", None) => {
             errors.push(FieldError::required(
                 profile_path.child("localhostProfile"),
@@ -143,10 +147,10 @@ fn seccomp(errors: &mut Errors, context: &Value, path: &Path) {
 fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
     let Some(profile) = some(context, "appArmorProfile") else { return };
     let profile_path = path.child("appArmorProfile");
-    let local = some(profile, "localhostProfile");
+    let localhost_profile = some(profile, "localhostProfile");
 
     match text(profile, "type") {
-        "Localhost" => match local.and_then(Value::as_str) {
+        "Localhost" => match localhost_profile.and_then(Value::as_str) {
             None => {
                 let detail = "must be set when AppArmor type is Localhost";
                 errors.push(FieldError::required(profile_path.child("localhostProfile"), detail));
@@ -162,7 +166,7 @@ fn app_armor(errors: &mut Errors, context: &Value, path: &Path) {
             Some(_) => {}
         },
         "RuntimeDefault" | "Unconfined" => {
-            if let Some(name) = local {
+            if let Some(name) = localhost_profile {
                 let detail = "can only be set when AppArmor type is Localhost";
                 errors.push(FieldError::invalid(profile_path.child("localhostProfile"), name.clone(), detail));
             }
@@ -185,8 +189,8 @@ pub(crate) fn container(errors: &mut Errors, context: &Value, pod: &Context, pat
     }
 
     one_of_if_set(errors, context, "procMount", path, &["Default", "Unmasked"]);
-    let host_users = some(pod.spec, "hostUsers").and_then(Value::as_bool).unwrap_or(true);
-    if host_users && text(context, "procMount") == "Unmasked" {
+    let uses_host_users = some(pod.spec, "hostUsers").and_then(Value::as_bool).unwrap_or(true);
+    if uses_host_users && text(context, "procMount") == "Unmasked" {
         let detail = "`hostUsers` must be false to use `Unmasked`";
         errors.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
@@ -209,12 +213,12 @@ pub(crate) fn container(errors: &mut Errors, context: &Value, pod: &Context, pat
 
 /// Formats a container's security context for error messages, with upstream's internal field names.
 fn internal_form(context: &Value) -> Value {
-    let mut out = Map::new();
+    let mut fields = Map::new();
     let capabilities = some(context, "capabilities").map_or(
         Value::Null,
         |capabilities| json!({"Add": shown(capabilities, "add"), "Drop": shown(capabilities, "drop")}),
     );
-    out.insert("Capabilities".into(), capabilities);
+    fields.insert("Capabilities".into(), capabilities);
 
     for (name, key) in [
         ("Privileged", "privileged"),
@@ -229,9 +233,9 @@ fn internal_form(context: &Value) -> Value {
         ("SeccompProfile", "seccompProfile"),
         ("AppArmorProfile", "appArmorProfile"),
     ] {
-        out.insert(name.into(), shown(context, key));
+        fields.insert(name.into(), shown(context, key));
     }
-    Value::Object(out)
+    Value::Object(fields)
 }
 
 /// A user namespace excludes sharing the host's other namespaces.
@@ -240,9 +244,9 @@ pub(crate) fn host_users(errors: &mut Errors, spec: &Value, path: &Path) {
         return;
     }
     // Upstream's paths use the names of two Go fields.
-    for (key, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
+    for (key, go_name) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, key) {
-            errors.push(FieldError::forbidden(path.child(shown), "when `hostUsers` is false"));
+            errors.push(FieldError::forbidden(path.child(go_name), "when `hostUsers` is false"));
         }
     }
     for (_, container_path) in

@@ -42,16 +42,16 @@ pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
     claims(errors, spec, status, &path);
 
-    for (specs, statuses) in [
+    for (specs_key, statuses_key) in [
         ("containers", "containerStatuses"),
         ("initContainers", "initContainerStatuses"),
         ("ephemeralContainers", "ephemeralContainerStatuses"),
     ] {
         let containers: HashMap<_, _> =
-            list(spec, specs).iter().map(|container| (text(container, "name"), container)).collect();
-        for (status, status_path) in indexed(status, statuses, &path) {
+            list(spec, specs_key).iter().map(|container| (text(container, "name"), container)).collect();
+        for (status, status_path) in indexed(status, statuses_key, &path) {
             user(errors, field(field(status, "user"), "linux"), &status_path);
-            if specs != "ephemeralContainers" {
+            if specs_key != "ephemeralContainers" {
                 allocated(errors, status, containers.get(text(status, "name")).copied(), &status_path);
             } else if some(status, "allocatedResourcesStatus").is_some() {
                 let detail = "must not be specified in container status";
@@ -77,11 +77,11 @@ fn addresses(errors: &mut Errors, entries: &[Value], path: &Path) {
 }
 
 fn claims(errors: &mut Errors, spec: &Value, status: &Value, path: &Path) {
-    let known = texts(list(spec, "resourceClaims"), "name");
+    let pod_claims = texts(list(spec, "resourceClaims"), "name");
     let mut seen = HashSet::new();
     for (claim, claim_path) in indexed(status, "resourceClaimStatuses", path) {
         let name = text(claim, "name");
-        if !known.contains(name) {
+        if !pod_claims.contains(name) {
             let detail = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(FieldError::invalid(claim_path.child("name"), name, detail));
         }
@@ -163,8 +163,9 @@ fn allocated(errors: &mut Errors, status: &Value, container: Option<&Value>, pat
 /// A terminated container that is not allowed to restart must remain terminated.
 fn transitions(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let policy = meta::str_at(old, &["spec", "restartPolicy"]);
-    for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
-        for (i, old_status) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
+    for (specs_key, statuses_key) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")]
+    {
+        for (i, old_status) in meta::list_at(old, &["status", statuses_key]).iter().enumerate() {
             let name = text(old_status, "name");
             let Some(terminated) = old_status.pointer("/state/terminated").filter(|terminated| !terminated.is_null())
             else {
@@ -172,7 +173,7 @@ fn transitions(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
             };
 
             let container_spec =
-                meta::list_at(old, &["spec", specs]).iter().find(|container| text(container, "name") == name);
+                meta::list_at(old, &["spec", specs_key]).iter().find(|container| text(container, "name") == name);
             let own_policy =
                 container_spec.map(|container| text(container, "restartPolicy")).filter(|policy| !policy.is_empty());
             let policy = own_policy.unwrap_or(policy);
@@ -183,9 +184,9 @@ fn transitions(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
             }
 
             let new_status =
-                meta::list_at(new, &["status", statuses]).iter().find(|status| text(status, "name") == name);
+                meta::list_at(new, &["status", statuses_key]).iter().find(|status| text(status, "name") == name);
             if new_status.is_some_and(|status| status.pointer("/state/terminated").is_none_or(Value::is_null)) {
-                let state_path = path.child(statuses).index(i).child("state");
+                let state_path = path.child(statuses_key).index(i).child("state");
                 errors.push(FieldError::forbidden(state_path, "may not be transitioned to non-terminated state"));
             }
         }

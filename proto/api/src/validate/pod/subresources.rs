@@ -27,17 +27,17 @@ pub(crate) fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     }
     if some(old_spec, "resources").is_some() && some(spec, "resources").is_none() {
         errors.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
-    } else if !only_resized(errors, spec, old_spec, &path, "pod-level resource") {
+    } else if !check_resized_resources(errors, spec, old_spec, &path, "pod-level resource") {
         errors.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
     }
-    if !same_containers(errors, spec, old_spec, &path) {
+    if !check_same_containers(errors, spec, old_spec, &path) {
         return;
     }
 
     for name in ["initContainers", "containers"] {
-        for ((container, container_path), before) in indexed(spec, name, &path).zip(list(old_spec, name)) {
-            let is_valid = only_resized(errors, container, before, &container_path, "resource")
-                && some(container, "resizePolicy") == some(before, "resizePolicy");
+        for ((container, container_path), old_container) in indexed(spec, name, &path).zip(list(old_spec, name)) {
+            let is_valid = check_resized_resources(errors, container, old_container, &container_path, "resource")
+                && some(container, "resizePolicy") == some(old_container, "resizePolicy");
             match (is_valid, name) {
                 (true, "containers") => {}
                 (false, "containers") => {
@@ -48,10 +48,10 @@ pub(crate) fn resize(errors: &mut Errors, new: &Value, old: &Value) {
                     errors.push(FieldError::forbidden(container_path, detail));
                 }
                 (true, _) => {
-                    let restarts = list(container, "resizePolicy")
+                    let needs_restart = list(container, "resizePolicy")
                         .iter()
                         .any(|policy| text(policy, "restartPolicy") == "RestartContainer");
-                    if restarts && container != before && text(container, "restartPolicy") != "Always" {
+                    if needs_restart && container != old_container && text(container, "restartPolicy") != "Always" {
                         let detail =
                             "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
                         errors.push(FieldError::forbidden(container_path, detail));
@@ -62,27 +62,27 @@ pub(crate) fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn same_containers(errors: &mut Errors, spec: &Value, old_spec: &Value, path: &Path) -> bool {
-    let count = errors.len();
+fn check_same_containers(errors: &mut Errors, spec: &Value, old_spec: &Value, path: &Path) -> bool {
+    let error_count = errors.len();
     for name in ["containers", "initContainers"] {
         if list(spec, name).len() != list(old_spec, name).len() {
             errors
                 .push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
             continue;
         }
-        for ((container, container_path), before) in indexed(spec, name, path).zip(list(old_spec, name)) {
-            if text(container, "name") != text(before, "name") {
+        for ((container, container_path), old_container) in indexed(spec, name, path).zip(list(old_spec, name)) {
+            if text(container, "name") != text(old_container, "name") {
                 let detail = format!("{name} may not be renamed or reordered on resize");
                 errors.push(FieldError::forbidden(container_path.child("name"), detail));
             }
         }
     }
-    errors.len() == count
+    errors.len() == error_count
 }
 
 /// Reports removed requests and limits of a container or pod. Returns whether its resources differ only in CPU and
 /// memory.
-fn only_resized(errors: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
+fn check_resized_resources(errors: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
     let new = field(new, "resources");
     let old = field(old, "resources");
 
@@ -92,10 +92,10 @@ fn only_resized(errors: &mut Errors, new: &Value, old: &Value, path: &Path, subj
             let detail = format!("{subject} {key} cannot be removed");
             errors.push(FieldError::forbidden(path.child("resources").child(key), detail));
         }
-        let fixed = |resources| {
+        let immutable_part = |resources| {
             entries(resources, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>()
         };
-        is_same &= fixed(new) == fixed(old);
+        is_same &= immutable_part(new) == immutable_part(old);
     }
     is_same
 }
@@ -111,12 +111,12 @@ pub(crate) fn ephemeral_containers(errors: &mut Errors, new: &Value, old: &Value
             .iter()
             .map(|container| (text(container, "name"), container))
     };
-    let now: HashMap<&str, &Value> = ephemeral_containers(new).collect();
+    let new_containers: HashMap<&str, &Value> = ephemeral_containers(new).collect();
 
     for (name, container) in ephemeral_containers(old) {
-        let verb = match now.get(name) {
+        let verb = match new_containers.get(name) {
             None => "removed",
-            Some(found) if *found != container => "changed",
+            Some(new_container) if *new_container != container => "changed",
             Some(_) => continue,
         };
         let detail = format!("existing ephemeral containers {name:?} may not be {verb}\n");

@@ -9,7 +9,7 @@ use skiff_json::{Map, Value};
 use skiff_types::meta;
 use std::collections::HashSet;
 
-const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errors, new, old);
@@ -40,15 +40,15 @@ pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
 
-    let before = errors.len();
+    let error_count = errors.len();
     deadline(errors, new_spec, old_spec, &path);
-    if errors.len() > before && some(new_spec, "activeDeadlineSeconds").is_some() {
+    if errors.len() > error_count && some(new_spec, "activeDeadlineSeconds").is_some() {
         return;
     }
 
     let is_gated = !list(old_spec, "schedulingGates").is_empty();
     gates(errors, new_spec, old_spec, &path);
-    additions_only(errors, new_spec, old_spec, &path);
+    toleration_changes(errors, new_spec, old_spec, &path);
 
     let mut reverted = new_spec.as_object().cloned().unwrap_or_default();
     for name in ["containers", "initContainers"] {
@@ -75,7 +75,7 @@ pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
         };
     }
     if Value::Object(reverted) != *old_spec {
-        errors.push(FieldError::forbidden(&path, ONLY));
+        errors.push(FieldError::forbidden(&path, IMMUTABLE_SPEC));
     }
 }
 
@@ -91,11 +91,19 @@ fn keep_images(spec: &mut Map, name: &str, old: &Value) {
 fn deadline(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let deadline_path = path.child("activeDeadlineSeconds");
     match (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds")) {
-        (Some(now), old_deadline) => {
-            if !(0..=i64::from(i32::MAX)).contains(&now) {
-                errors.push(FieldError::invalid(&deadline_path, now, "must be between 0 and 2147483647, inclusive"));
-            } else if old_deadline.is_some_and(|old_deadline| old_deadline < now) {
-                errors.push(FieldError::invalid(&deadline_path, now, "must be less than or equal to previous value"));
+        (Some(new_deadline), old_deadline) => {
+            if !(0..=i64::from(i32::MAX)).contains(&new_deadline) {
+                errors.push(FieldError::invalid(
+                    &deadline_path,
+                    new_deadline,
+                    "must be between 0 and 2147483647, inclusive",
+                ));
+            } else if old_deadline.is_some_and(|old_deadline| old_deadline < new_deadline) {
+                errors.push(FieldError::invalid(
+                    &deadline_path,
+                    new_deadline,
+                    "must be less than or equal to previous value",
+                ));
             }
         }
         (None, Some(_)) => {
@@ -123,10 +131,10 @@ fn gates(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
 }
 
 /// Existing tolerations must remain, and only their `tolerationSeconds` may change.
-fn additions_only(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let lasting = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
-    let remaining: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
-    if !list(old, "tolerations").iter().all(|toleration| remaining.contains(&lasting(toleration))) {
+fn toleration_changes(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+    let immutable_part = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
+    let remaining: HashSet<_> = list(new, "tolerations").iter().map(immutable_part).collect();
+    if !list(old, "tolerations").iter().all(|toleration| remaining.contains(&immutable_part(toleration))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden(path.child("tolerations"), detail));
     }
@@ -134,14 +142,14 @@ fn additions_only(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
 
 /// A gated pod's node selection may be narrowed but not widened.
 fn selector_while_gated(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let after = meta::map_at(new, &["nodeSelector"]);
-    let before = meta::map_at(old, &["nodeSelector"]);
-    for (key, value) in before.into_iter().flatten() {
-        if after.and_then(|after| after.get(key)) != Some(value) {
+    let new_selector = meta::map_at(new, &["nodeSelector"]);
+    let old_selector = meta::map_at(old, &["nodeSelector"]);
+    for (key, value) in old_selector.into_iter().flatten() {
+        if new_selector.and_then(|selector| selector.get(key)) != Some(value) {
             let detail = "only additions are allowed to spec.nodeSelector (no mutations or deletions)";
             errors.push(FieldError::invalid(
                 path.child("nodeSelector"),
-                Value::Object(after.cloned().unwrap_or_default()),
+                Value::Object(new_selector.cloned().unwrap_or_default()),
                 detail,
             ));
             break;
@@ -149,26 +157,23 @@ fn selector_while_gated(errors: &mut Errors, new: &Value, old: &Value, path: &Pa
     }
 
     let required = ["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution", "nodeSelectorTerms"];
-    let after = meta::list_at(new, &required);
-    let before = meta::list_at(old, &required);
-    if before.is_empty() {
+    let new_terms = meta::list_at(new, &required);
+    let old_terms = meta::list_at(old, &required);
+    if old_terms.is_empty() {
         return;
     }
     let required_path = path.child(&required.join("."));
-    if after.len() != before.len() {
+    if new_terms.len() != old_terms.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        errors.push(FieldError::invalid(required_path, Value::Array(after.to_vec()), detail));
+        errors.push(FieldError::invalid(required_path, Value::Array(new_terms.to_vec()), detail));
         return;
     }
-    for (i, (after, before)) in after.iter().zip(before).enumerate() {
+    for (i, (new_term, old_term)) in new_terms.iter().zip(old_terms).enumerate() {
         for list_name in ["matchExpressions", "matchFields"] {
-            let is_lost = list(before, list_name)
-                .iter()
-                .enumerate()
-                .any(|(term_index, term)| list(after, list_name).get(term_index) != Some(term));
-            if is_lost {
+            let only_appends = list(new_term, list_name).starts_with(list(old_term, list_name));
+            if !only_appends {
                 let detail = "only additions are allowed (no mutations or deletions)";
-                errors.push(FieldError::invalid(required_path.index(i), after.clone(), detail));
+                errors.push(FieldError::invalid(required_path.index(i), new_term.clone(), detail));
                 break;
             }
         }

@@ -52,7 +52,7 @@ const SOURCES: [&str; 30] = [
 pub(crate) fn volumes(errors: &mut Errors, context: &Context, path: &Path) -> HashMap<String, bool> {
     let mut valid = HashMap::new();
     let ephemeral = list(context.spec, "volumes").iter().filter(|volume| some(volume, "ephemeral").is_some());
-    let generated: HashSet<String> =
+    let generated_claims: HashSet<String> =
         ephemeral.map(|volume| format!("{}-{}", context.name, text(volume, "name"))).collect();
 
     for (i, volume) in list(context.spec, "volumes").iter().enumerate() {
@@ -71,7 +71,7 @@ pub(crate) fn volumes(errors: &mut Errors, context: &Context, path: &Path) -> Ha
         }
 
         if volume_errors.is_empty() {
-            generated_claim(errors, volume, context, &generated, &volume_path);
+            generated_claim(errors, volume, context, &generated_claims, &volume_path);
             let supports_block = some(volume, "persistentVolumeClaim").is_some() || some(volume, "ephemeral").is_some();
             valid.insert(name.to_string(), supports_block);
         }
@@ -81,12 +81,12 @@ pub(crate) fn volumes(errors: &mut Errors, context: &Context, path: &Path) -> Ha
 }
 
 fn source(errors: &mut Errors, volume: &Value, context: &Context, path: &Path) {
-    let mut found = 0;
+    let mut source_count = 0;
     for kind in SOURCES {
         let Some(source) = some(volume, kind) else { continue };
         let source_path = path.child(kind);
-        found += 1;
-        if found > 1 {
+        source_count += 1;
+        if source_count > 1 {
             errors.push(sources::extra_source_error(kind, path));
             continue;
         }
@@ -129,7 +129,7 @@ fn source(errors: &mut Errors, volume: &Value, context: &Context, path: &Path) {
     if some(volume, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(text(volume, "name"), iscsi)) {
         errors.push(FieldError::invalid(path.child("name"), text(volume, "name"), sources::ISCSI_NAME_TOO_LONG));
     }
-    if found == 0 {
+    if source_count == 0 {
         errors.push(FieldError::required(path, "must specify a volume type"));
     }
 }
@@ -181,20 +181,20 @@ fn downward_item(errors: &mut Errors, item: &Value, path: &Path) {
 fn projected(errors: &mut Errors, source: &Value, path: &Path) {
     mode(errors, source, "defaultMode", path);
     let mut paths = HashSet::new();
-    for (i, part) in list(source, "sources").iter().enumerate() {
-        let part_path = path.child("sources").index(i);
-        let mut found = 0;
+    for (i, entry) in list(source, "sources").iter().enumerate() {
+        let entry_path = path.child("sources").index(i);
+        let mut source_count = 0;
         for kind in
             ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"]
         {
-            let Some(inner) = some(part, kind) else { continue };
-            let inner_at = part_path.child(kind);
-            found += 1;
-            if found == 2 {
-                errors.push(FieldError::forbidden(&part_path, "may not specify more than 1 volume type per source"));
+            let Some(projection) = some(entry, kind) else { continue };
+            let projection_path = entry_path.child(kind);
+            source_count += 1;
+            if source_count == 2 {
+                errors.push(FieldError::forbidden(&entry_path, "may not specify more than 1 volume type per source"));
             }
 
-            let mut claim = |errors: &mut Errors, target: &str, source_name: &str| {
+            let mut reserve_path = |errors: &mut Errors, target: &str, source_name: &str| {
                 if target.is_empty() {
                     return;
                 }
@@ -204,23 +204,23 @@ fn projected(errors: &mut Errors, source: &Value, path: &Path) {
             };
             match kind {
                 "secret" | "configMap" => {
-                    required(errors, inner, "name", &inner_at);
-                    items(errors, inner, &inner_at.child("items"));
-                    let source_name = text(inner, "name");
-                    for item in list(inner, "items") {
-                        claim(errors, text(item, "path"), source_name);
+                    required(errors, projection, "name", &projection_path);
+                    items(errors, projection, &projection_path.child("items"));
+                    let source_name = text(projection, "name");
+                    for item in list(projection, "items") {
+                        reserve_path(errors, text(item, "path"), source_name);
                     }
                 }
                 "downwardAPI" => {
-                    for item in list(inner, "items") {
-                        downward_item(errors, item, &inner_at);
-                        claim(errors, text(item, "path"), "downwardAPI");
+                    for item in list(projection, "items") {
+                        downward_item(errors, item, &projection_path);
+                        reserve_path(errors, text(item, "path"), "downwardAPI");
                     }
                 }
-                "serviceAccountToken" => token(errors, inner, &inner_at, path),
+                "serviceAccountToken" => token(errors, projection, &projection_path, path),
                 _ => {
                     let key = if kind == "podCertificate" { "credentialBundlePath" } else { "path" };
-                    claim(errors, text(inner, key), kind);
+                    reserve_path(errors, text(projection, key), kind);
                 }
             }
         }
@@ -268,7 +268,13 @@ fn ephemeral(errors: &mut Errors, source: &Value, path: &Path) {
 
 /// The PVC of an ephemeral volume is named after pod and volume. That must be a valid name, and no other volume may use
 /// it.
-fn generated_claim(errors: &mut Errors, volume: &Value, context: &Context, generated: &HashSet<String>, path: &Path) {
+fn generated_claim(
+    errors: &mut Errors,
+    volume: &Value,
+    context: &Context,
+    generated_claims: &HashSet<String>,
+    path: &Path,
+) {
     if context.name.is_empty() {
         return;
     }
@@ -282,7 +288,7 @@ fn generated_claim(errors: &mut Errors, volume: &Value, context: &Context, gener
     }
 
     let claim = meta::str_at(volume, &["persistentVolumeClaim", "claimName"]);
-    if generated.contains(claim) {
+    if generated_claims.contains(claim) {
         let detail = "must not reference a PVC that gets created for an ephemeral volume";
         errors.push(FieldError::invalid(path.child("persistentVolumeClaim.claimName"), claim, detail));
     }

@@ -47,25 +47,25 @@ fn user_name(name: &str) -> Vec<String> {
 /// Either all containers are host processes, on the host's network, or none is.
 pub(super) fn host_process(errors: &mut Errors, spec: &Value, path: &Path) {
     const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
-    let host_process = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
-    let mut total = 0;
-    let mut on_host = 0;
+    let host_process = |parent: &Value| meta::at(parent, &FIELD).and_then(Value::as_bool);
+    let mut container_count = 0;
+    let mut host_process_count = 0;
 
     for (container, container_path) in all_containers(spec, path) {
-        if let (Some(pod), Some(container_value)) = (host_process(spec), host_process(container))
-            && pod != container_value
+        if let (Some(pod_value), Some(container_value)) = (host_process(spec), host_process(container))
+            && pod_value != container_value
         {
             let detail = "must be the same as the pod's hostProcess";
             errors.push(FieldError::invalid(container_path.child(&FIELD.join(".")), container_value, detail));
         }
-        total += 1;
-        on_host += usize::from(host_process(container).or(host_process(spec)) == Some(true));
+        container_count += 1;
+        host_process_count += usize::from(host_process(container).or(host_process(spec)) == Some(true));
     }
 
-    if on_host > 0 && on_host < total {
+    if host_process_count > 0 && host_process_count < container_count {
         errors.push(FieldError::invalid(path, "", "if any container is a hostProcess container, all must be"));
     }
-    if on_host > 0 && !flag(spec, "hostNetwork") {
+    if host_process_count > 0 && !flag(spec, "hostNetwork") {
         let detail = "must be true if the pod has hostProcess containers";
         errors.push(FieldError::invalid(path.child("hostNetwork"), false, detail));
     }

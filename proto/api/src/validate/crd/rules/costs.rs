@@ -6,9 +6,9 @@ use crate::field_error::FieldError;
 /// Cost limit for one expression, in units (upstream `StaticEstimatedCostLimit`).
 pub(super) const RULE_UNITS_MAX: u64 = 10_000_000;
 /// Total cost limit for a schema's rules (upstream `StaticEstimatedCRDCostLimit`).
-const ALL_UNITS_MAX: u64 = 100_000_000;
+const TOTAL_UNITS_MAX: u64 = 100_000_000;
 /// Number of rules reported when the total is over the limit.
-const NAMED_MAX: usize = 4;
+const REPORTED_RULES_MAX: usize = 4;
 
 /// The total cost and its largest contributors.
 #[derive(Default)]
@@ -20,20 +20,20 @@ pub(super) struct CostTotal {
 impl CostTotal {
     pub fn add(&mut self, path: Path, cost: u64) {
         self.units = self.units.saturating_add(cost);
-        if cost >= ALL_UNITS_MAX / 100 {
+        if cost >= TOTAL_UNITS_MAX / 100 {
             self.most_expensive.push((cost, path));
             self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
-            self.most_expensive.truncate(NAMED_MAX);
+            self.most_expensive.truncate(REPORTED_RULES_MAX);
         }
     }
 
     /// The errors to report if the total exceeds the limit.
     pub fn errors(self, schema: &Path) -> Errors {
         let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        let Some(message) = exceeds(subject, self.units, ALL_UNITS_MAX) else { return Vec::new() };
-        let part = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        let parts = self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, part));
-        parts.chain([FieldError::forbidden(schema, message)]).collect()
+        let Some(message) = exceeds(subject, self.units, TOTAL_UNITS_MAX) else { return Vec::new() };
+        let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        let contributors = self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, detail));
+        contributors.chain([FieldError::forbidden(schema, message)]).collect()
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn check(errors: &mut Errors, schemas: &[(&Value, Path)]) {
         return;
     }
 
-    let size: usize = schemas.iter().map(|(schema, _)| bytes(schema)).sum();
+    let size: usize = schemas.iter().map(|(schema, _)| rules_size(schema)).sum();
     if let Some((_, path)) = schemas.first().filter(|_| size > BYTES_MAX) {
         return errors.push(FieldError::too_long(path.child(RULES), BYTES_MAX));
     }
@@ -44,34 +44,35 @@ pub(super) fn check(errors: &mut Errors, schemas: &[(&Value, Path)]) {
 }
 
 fn validate_schema(compiler: &BatchCompiler, schema: &Value, path: &Path) -> Errors {
-    let mut validator = RuleValidator { compiler, forms: Vec::new(), errors: Vec::new(), total: CostTotal::default() };
+    let mut validator =
+        RuleValidator { compiler, field_errors: Vec::new(), errors: Vec::new(), total: CostTotal::default() };
     validator.schema(
         schema,
         path,
         NodeContext { declared: None, cardinality: Some(1), uncorrelated: None, is_object: true },
     );
-    let mut errors = [validator.forms, validator.errors].concat();
+    let mut errors = [validator.field_errors, validator.errors].concat();
     errors.truncate(PROBLEMS_MAX);
     errors.extend(validator.total.errors(path));
     errors
 }
 
 /// The direct child schemas.
-fn below(schema: &Value) -> impl Iterator<Item = &Value> {
+fn child_schemas(schema: &Value) -> impl Iterator<Item = &Value> {
     let properties = schema.get("properties").and_then(Value::as_object);
     let inner = ["items", "additionalProperties"].iter().filter_map(|key| schema.get(key));
     properties.into_iter().flat_map(|properties| properties.values()).chain(inner)
 }
 
 fn has_rules(schema: &Value) -> bool {
-    !list(schema, RULES).is_empty() || below(schema).any(has_rules)
+    !list(schema, RULES).is_empty() || child_schemas(schema).any(has_rules)
 }
 
 /// The total size of a schema's rule expressions.
-fn bytes(schema: &Value) -> usize {
+fn rules_size(schema: &Value) -> usize {
     let lengths =
         list(schema, RULES).iter().map(|rule| text(rule, "rule").len() + text(rule, "messageExpression").len());
-    lengths.sum::<usize>() + below(schema).map(bytes).sum::<usize>()
+    lengths.sum::<usize>() + child_schemas(schema).map(rules_size).sum::<usize>()
 }
 
 /// The context of a schema node.
@@ -90,7 +91,7 @@ struct NodeContext<'p> {
 struct RuleValidator<'r> {
     compiler: &'r BatchCompiler,
     /// Errors in rule fields. Rules of enclosing schemas are then not compiled.
-    forms: Errors,
+    field_errors: Errors,
     errors: Errors,
     total: CostTotal,
 }
@@ -98,17 +99,17 @@ struct RuleValidator<'r> {
 impl RuleValidator<'_> {
     fn schema(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
         let rules = list(schema, RULES);
-        let before = self.forms.len();
-        let is_first = context.declared.is_none() && !rules.is_empty();
-        let root_type = is_first.then(|| Declared::read(schema, context.is_object)).flatten();
+        let error_count = self.field_errors.len();
+        let is_outermost = context.declared.is_none() && !rules.is_empty();
+        let root_type = is_outermost.then(|| Declared::read(schema, context.is_object)).flatten();
         let context = NodeContext { declared: context.declared.or(root_type.as_ref()), ..context };
-        self.parts(schema, path, context);
+        self.check_children(schema, path, context);
 
         let rules_path = path.child(RULES);
         for (i, rule) in rules.iter().enumerate() {
-            rule_fields::check(&mut self.forms, schema, rule, &rules_path.index(i));
+            rule_fields::check(&mut self.field_errors, schema, rule, &rules_path.index(i));
         }
-        if rules.is_empty() || self.forms.len() > before {
+        if rules.is_empty() || self.field_errors.len() > error_count {
             return;
         }
 
@@ -123,9 +124,12 @@ impl RuleValidator<'_> {
         }
     }
 
-    fn parts(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
-        let cardinality = context.cardinality.zip(times(schema)).map(|(above, here)| above.saturating_mul(here));
-        let below = |schema: &Value, declared| NodeContext {
+    fn check_children(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
+        let cardinality = context
+            .cardinality
+            .zip(max_children(schema))
+            .map(|(occurrences, child_count)| occurrences.saturating_mul(child_count));
+        let child_context = |schema: &Value, declared| NodeContext {
             declared,
             cardinality,
             is_object: flag(schema, "x-kubernetes-embedded-resource"),
@@ -134,26 +138,27 @@ impl RuleValidator<'_> {
 
         if let Some(values) = some(schema, "additionalProperties").filter(|values| values.is_object()) {
             let declared = context.declared.and_then(Declared::inner);
-            self.schema(values, &path.child("additionalProperties"), below(values, declared));
+            self.schema(values, &path.child("additionalProperties"), child_context(values, declared));
         }
         for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
             let declared = context.declared.and_then(|declared| declared.property(name));
-            self.schema(property, &path.child("properties").key(name), below(property, declared));
+            self.schema(property, &path.child("properties").key(name), child_context(property, declared));
         }
         if let Some(items) = some(schema, "items") {
             let declared = context.declared.and_then(Declared::inner);
             let is_correlated = text(schema, "x-kubernetes-list-type") == "map";
             let uncorrelated = context.uncorrelated.or((!is_correlated).then_some(path));
-            self.schema(items, &path.child("items"), NodeContext { uncorrelated, ..below(items, declared) });
+            self.schema(items, &path.child("items"), NodeContext { uncorrelated, ..child_context(items, declared) });
         }
     }
 
     fn rule(&mut self, rule: &Value, path: &Path, declared: &Declared, context: &NodeContext<'_>) {
         let self_type = declared.kind();
-        let old = if flag(rule, "optionalOldSelf") { Type::optional(self_type.clone()) } else { self_type.clone() };
-        let names: Declarations<'_> = vec![(SELF.into(), self_type), (OLD.into(), old)];
+        let old_type =
+            if flag(rule, "optionalOldSelf") { Type::optional(self_type.clone()) } else { self_type.clone() };
+        let declarations: Declarations<'_> = vec![(SELF.into(), self_type), (OLD.into(), old_type)];
 
-        let analyzed = self.compiler.analyze(text(rule, "rule"), &names, declared);
+        let analyzed = self.compiler.analyze(text(rule, "rule"), &declarations, declared);
         let error = match &analyzed {
             Err(reason) => Some(format!("compilation failed: {reason}")),
             Ok(analyzed) => (!matches!(analyzed.kind, Type::Bool | Type::Dyn))
@@ -161,9 +166,9 @@ impl RuleValidator<'_> {
         };
         let is_transition = match (error, analyzed) {
             (None, Ok(analyzed)) => {
-                let times = context.cardinality.unwrap_or(REQUEST_BYTES / (declared.bytes_min + 1));
-                self.costs("estimated rule cost", path.child("rule"), analyzed.cost_max.saturating_mul(times));
-                self.message(rule, path, declared, &names);
+                let occurrences = context.cardinality.unwrap_or(REQUEST_BYTES / (declared.bytes_min + 1));
+                self.add_cost("estimated rule cost", path.child("rule"), analyzed.cost_max.saturating_mul(occurrences));
+                self.message(rule, path, declared, &declarations);
                 analyzed.mentions(OLD)
             }
             (error, _) => {
@@ -173,9 +178,10 @@ impl RuleValidator<'_> {
             }
         };
 
-        if is_transition && let Some(within) = context.uncorrelated {
-            let within = String::from(within);
-            let detail = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {within}");
+        if is_transition && let Some(list_path) = context.uncorrelated {
+            let list_path = String::from(list_path);
+            let detail =
+                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list_path}");
             self.errors.push(FieldError::invalid(path.child("rule"), text(rule, "rule"), detail));
         }
         if !is_transition && let Some(optional) = some(rule, "optionalOldSelf") {
@@ -185,32 +191,32 @@ impl RuleValidator<'_> {
     }
 
     /// Validates the rule's `messageExpression`.
-    fn message(&mut self, rule: &Value, path: &Path, declared: &Declared, names: &Declarations<'_>) {
+    fn message(&mut self, rule: &Value, path: &Path, declared: &Declared, declarations: &Declarations<'_>) {
         let expression = text(rule, "messageExpression");
         let expression_path = path.child("messageExpression");
         if expression.is_empty() {
             return;
         }
 
-        let error = match self.compiler.analyze(expression, names, declared) {
+        let error = match self.compiler.analyze(expression, declarations, declared) {
             Err(reason) => format!("messageExpression compilation failed: {reason}"),
             Ok(analyzed) if matches!(analyzed.kind, Type::String | Type::Dyn) => {
-                return self.costs("estimated messageExpression cost", expression_path, analyzed.cost_max);
+                return self.add_cost("estimated messageExpression cost", expression_path, analyzed.cost_max);
             }
             Ok(_) => "messageExpression must evaluate to a string".to_string(),
         };
         self.errors.push(FieldError::invalid(expression_path, rule_fields::shown(rule), error));
     }
 
-    fn costs(&mut self, subject: &str, path: Path, cost: u64) {
+    fn add_cost(&mut self, subject: &str, path: Path, cost: u64) {
         self.errors.extend(exceeds(subject, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&path, reason)));
         self.total.add(path, cost);
     }
 }
 
 /// Maximum number of children that a schema allows, or `None` if it is unbounded.
-fn times(schema: &Value) -> Option<u64> {
-    let limit = |key: &str| int(schema, key).map(|most| u64::try_from(most).unwrap_or(0));
+fn max_children(schema: &Value) -> Option<u64> {
+    let limit = |key: &str| int(schema, key).map(|max| u64::try_from(max).unwrap_or(0));
     match text(schema, "type") {
         "object" if some(schema, "additionalProperties").is_some() => limit("maxProperties"),
         "array" => limit("maxItems"),

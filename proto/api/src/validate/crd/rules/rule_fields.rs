@@ -25,7 +25,7 @@ pub(super) fn check(errors: &mut Errors, schema: &Value, rule: &Value, path: &Pa
         let detail = "messageExpression must be non-empty if specified";
         errors.push(FieldError::required(path.child("messageExpression"), detail));
     }
-    if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|known| reason == known)) {
+    if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|supported| reason == supported)) {
         errors.push(FieldError::not_supported(path.child("reason"), reason.clone(), &REASONS));
     }
 
@@ -67,32 +67,32 @@ fn resolves(path: &str, schema: &Value) -> bool {
     let mut rest = path;
     let mut schema = Some(schema);
     while !rest.is_empty() {
-        let Some((name, after)) = step(rest) else { return false };
+        let Some((name, remainder)) = split_first_name(rest) else { return false };
         let has_properties = |schema: &'_ Value| {
             schema.get("properties").and_then(Value::as_object).is_some_and(|properties| !properties.is_empty())
         };
         schema = match schema {
-            Some(here) if has_properties(here) => match here["properties"].get(&name) {
-                Some(found) => Some(found),
+            Some(parent) if has_properties(parent) => match parent["properties"].get(&name) {
+                Some(property) => Some(property),
                 None => return false,
             },
-            Some(here) => match some(here, "additionalProperties") {
+            Some(parent) => match some(parent, "additionalProperties") {
                 Some(values) => Some(values).filter(|values| values.is_object()),
                 None => return false,
             },
             // The schema does not describe anything below this point.
             None => None,
         };
-        rest = after;
+        rest = remainder;
     }
     true
 }
 
 /// Parses the first name of a path and returns the rest.
-fn step(path: &str) -> Option<(String, &str)> {
+fn split_first_name(path: &str) -> Option<(String, &str)> {
     if let Some(rest) = path.strip_prefix('.') {
-        let (name, after) = rest.split_at(rest.find(['.', '[', ']']).unwrap_or(rest.len()));
-        return (!name.is_empty()).then(|| (name.to_string(), after));
+        let (name, remainder) = rest.split_at(rest.find(['.', '[', ']']).unwrap_or(rest.len()));
+        return (!name.is_empty()).then(|| (name.to_string(), remainder));
     }
 
     let quoted = path.strip_prefix("['")?;
@@ -109,7 +109,7 @@ fn step(path: &str) -> Option<(String, &str)> {
                 'r' => '\r',
                 't' => '\t',
                 'v' => '\u{b}',
-                sign @ ('\'' | '\\') => sign,
+                escaped @ ('\'' | '\\') => escaped,
                 _ => return None,
             }),
             other => name.push(other),
