@@ -47,7 +47,7 @@ pub fn with_tls(addr: &str, tls: ClientConfig, keep_alive: Duration) -> anyhow::
 
 /// Like [`with_tls`], bound to a local address. With `None`, the route selects it.
 pub fn from_address(
-    from: Option<Ipv4Addr>,
+    local_ip: Option<Ipv4Addr>,
     addr: &str,
     tls: ClientConfig,
     keep_alive: Duration,
@@ -55,19 +55,19 @@ pub fn from_address(
     let addr: Arc<str> = addr.into();
     Ok(with_dialer(tls, keep_alive, move |tls| {
         let addr = addr.clone();
-        async move { dial(from, &addr, tls).await }
+        async move { dial(local_ip, &addr, tls).await }
     }))
 }
 
 /// Opens one TLS connection to a server.
-pub async fn dial(from: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>) -> std::io::Result<TlsStream> {
-    let tcp = match from {
+pub async fn dial(local_ip: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>) -> std::io::Result<TlsStream> {
+    let tcp = match local_ip {
         None => crate::dial::tcp(addr).await?,
-        Some(from) => {
-            let to = addr.parse().map_err(std::io::Error::other)?;
+        Some(local_ip) => {
+            let remote = addr.parse().map_err(std::io::Error::other)?;
             let socket = TcpSocket::new_v4()?;
-            socket.bind(SocketAddr::new(from.into(), 0))?;
-            socket.connect(to).await?
+            socket.bind(SocketAddr::new(local_ip.into(), 0))?;
+            socket.connect(remote).await?
         }
     };
     tcp.set_nodelay(true)?;
@@ -118,7 +118,8 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
         None => text.trim(),
     };
     let rest = rest.trim_end_matches('/');
-    if let Ok(ip) = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(rest).parse::<IpAddr>() {
+    let unbracketed = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(rest);
+    if let Ok(ip) = unbracketed.parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
 
@@ -131,9 +132,9 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
         return Ok(address.to_string());
     }
 
-    let is_name = !host.is_empty()
+    let is_hostname = !host.is_empty()
         && host.chars().all(|character| character.is_ascii_alphanumeric() || "-._".contains(character));
-    is_name.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
+    is_hostname.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
 }
 
 /// Reads a PEM certificate and key, if both files exist.

@@ -18,7 +18,7 @@ const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 /// Sends a join request. `addr` is the value of `--server` or `--join`.
 pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow::Result<pb::JoinAnswer> {
     let addr = &grpc::server_address(addr)?;
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut is_logged = false;
     let is_default_port = addr.ends_with(&format!(":{}", grpc::DEFAULT_PORT));
 
@@ -34,17 +34,17 @@ pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow
             return Err(error);
         }
 
-        let is_server = std::error::Error::source(&status).is_none() && status.code() == tonic::Code::Unavailable;
-        let timeout = if is_server || is_default_port { JOIN_TIMEOUT } else { OTHER_PORT_JOIN_TIMEOUT };
-        if started.elapsed() > timeout {
+        let is_from_server = std::error::Error::source(&status).is_none() && status.code() == tonic::Code::Unavailable;
+        let timeout = if is_from_server || is_default_port { JOIN_TIMEOUT } else { OTHER_PORT_JOIN_TIMEOUT };
+        if started_at.elapsed() > timeout {
             let hint = format!(
                 "no Skiff server responds at {addr}; check the address, the port ({} by default) and firewalls",
                 grpc::DEFAULT_PORT
             );
-            return Err(if is_server { error } else { anyhow::anyhow!("{hint}: {}", error.root_cause()) });
+            return Err(if is_from_server { error } else { anyhow::anyhow!("{hint}: {}", error.root_cause()) });
         }
 
-        if timeout == JOIN_TIMEOUT && started.elapsed() > LOG_WAIT_AFTER && !is_logged {
+        if timeout == JOIN_TIMEOUT && started_at.elapsed() > LOG_WAIT_AFTER && !is_logged {
             is_logged = true;
             tracing::warn!("cannot join yet, retrying for {} s: {error:#}", JOIN_TIMEOUT.as_secs());
         }

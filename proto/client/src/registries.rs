@@ -29,8 +29,8 @@ impl RegistryArgs {
     /// Converts the flags back to arguments for a child process.
     pub fn arguments(&self) -> Vec<String> {
         let insecure = self.insecure.iter().map(|host| format!("--insecure-registry={host}"));
-        let signed = self.registry_ca.iter().map(|(host, file)| format!("--registry-ca={host}={}", file.display()));
-        insecure.chain(signed).collect()
+        let with_ca = self.registry_ca.iter().map(|(host, file)| format!("--registry-ca={host}={}", file.display()));
+        insecure.chain(with_ca).collect()
     }
 }
 

@@ -84,17 +84,19 @@ impl ConfigSource {
         };
         let local_paths =
             [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), "/var/lib/skiff/server/admin.kubeconfig".into()];
-        let users = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
+        let user_config = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
 
-        // A file in a folder of root is chosen only for its error, if the user has none.
-        let hidden = local_paths.iter().rfind(|path| path.try_exists().is_err() && !users.exists()).cloned();
+        // A path that only root can access is chosen if the user has no kubeconfig, so that the error names it.
+        let inaccessible =
+            local_paths.iter().rfind(|path| path.try_exists().is_err() && !user_config.exists()).cloned();
         let mut local_paths = local_paths.into_iter().filter(|path| path.exists());
-        // Any other context may be another cluster than the one that the user has just started.
-        let is_merged = || ConfigFile::read(&users).is_ok_and(|file| file.current_context() == Some(LOCAL_CONTEXT));
+        // Any other context may refer to a different cluster from the one that the user has just started.
+        let is_merged =
+            || ConfigFile::read(&user_config).is_ok_and(|file| file.current_context() == Some(LOCAL_CONTEXT));
         let is_replaced = |path: &Path| std::fs::File::open(path).is_err() && is_merged();
-        let path = local_paths.find(|path| !users.exists() || (has_context(path) && !is_replaced(path)));
-        let fallback = self.fallback.clone().filter(|path| path.exists() && !users.exists());
-        Ok(vec![ConfigFile::read(&path.or(fallback).or(hidden).unwrap_or(users))?])
+        let path = local_paths.find(|path| !user_config.exists() || (has_context(path) && !is_replaced(path)));
+        let fallback = self.fallback.clone().filter(|path| path.exists() && !user_config.exists());
+        Ok(vec![ConfigFile::read(&path.or(fallback).or(inaccessible).unwrap_or(user_config))?])
     }
 }
 
@@ -103,7 +105,7 @@ impl ConfigSource {
 pub struct Api {
     server: Server,
     /// `None` for a client of exactly one server.
-    known: Option<Arc<KnownServers>>,
+    known_servers: Option<Arc<KnownServers>>,
     tls: Arc<rustls::ClientConfig>,
     /// The bearer token.
     token: Option<String>,
@@ -141,7 +143,7 @@ impl Api {
             && api.server.prefix.is_empty()
             && let Ok(ca_hash) = skiff_identity::hash(&api.ca)
         {
-            api.known = Some(Arc::new(KnownServers::load(api.server.clone(), &ca_hash)));
+            api.known_servers = Some(Arc::new(KnownServers::load(api.server.clone(), &ca_hash)));
         }
         Ok(api)
     }
@@ -158,7 +160,7 @@ impl Api {
 
         Ok(Api {
             server,
-            known: None,
+            known_servers: None,
             tls: Arc::new(server::tls(&cluster, ca.as_deref(), identity.as_ref())?),
             token,
             impersonation: impersonation_headers(&user.value),
@@ -195,21 +197,21 @@ impl Api {
             .await
             .with_context(|| format!("opening the archive {}", archive.display()))?;
 
-        let (send, chunks) = tokio::sync::mpsc::channel(4);
-        let read = tokio::spawn(async move {
+        let (sender, chunks) = tokio::sync::mpsc::channel(4);
+        let reader = tokio::spawn(async move {
             loop {
                 let mut data = vec![0; 1 << 20];
                 let count = file.read(&mut data).await?;
                 data.truncate(count);
                 let chunk = fleet::ImageChunk { data: data.into() };
-                if count == 0 || send.send(chunk).await.is_err() {
+                if count == 0 || sender.send(chunk).await.is_err() {
                     return Ok::<_, std::io::Error>(());
                 }
             }
         });
 
         let response = self.put_chunks(chunks, on_bytes).await;
-        read.await?.with_context(|| format!("reading the archive {}", archive.display()))?;
+        reader.await?.with_context(|| format!("reading the archive {}", archive.display()))?;
         response
     }
 
@@ -234,14 +236,14 @@ impl Api {
     ) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::PullRequest { reference: reference.to_owned(), docker_config: docker_config.into() };
         let response = crate::grpc::client(self.grpc()?).pull_image(request).await;
-        let explain = |status| crate::grpc::status_to_error(self.host(), &status);
-        let mut updates = response.map_err(explain)?.into_inner();
+        let to_error = |status| crate::grpc::status_to_error(self.host(), &status);
+        let mut updates = response.map_err(to_error)?.into_inner();
 
         loop {
             let progress = updates
                 .message()
                 .await
-                .map_err(explain)?
+                .map_err(to_error)?
                 .context("the server closed the stream before the pull finished")?;
             on_progress(&progress);
             if let Some(image) = progress.image {
@@ -297,29 +299,29 @@ impl Api {
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let about = || format!("connecting to the API at {}", self.host());
+        let context = || format!("connecting to the API at {}", self.host());
         if self.server.is_plain {
-            return handshake(self.server.dial().await.with_context(about)?).await;
+            return handshake(self.server.dial().await.with_context(context)?).await;
         }
 
         let stream = self.dial(self.tls.clone(), self.server.tls_name()?).await;
         let is_tls_error = stream.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData);
         let hint =
             if is_tls_error && self.ca.is_empty() { " (the kubeconfig has no certificate-authority)" } else { "" };
-        handshake(stream.with_context(|| about() + hint)?).await
+        handshake(stream.with_context(|| context() + hint)?).await
     }
 
     /// Opens a TLS connection. The first one to a Skiff server also updates the known servers.
     async fn dial(&self, tls: Arc<rustls::ClientConfig>, name: ServerName<'static>) -> std::io::Result<TlsStream> {
-        let Some(known) = &self.known else {
+        let Some(servers) = &self.known_servers else {
             return tokio_rustls::TlsConnector::from(tls).connect(name, self.server.dial().await?).await;
         };
-        let stream = known.connect(tls, name.clone()).await?;
+        let stream = servers.connect(tls, name.clone()).await?;
 
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let group = certificate.and_then(|der| skiff_identity::organization(der));
-        if group.as_deref() == Some("system:skiff-servers") && known.begin_refresh() {
-            let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, Box::pin(self.refresh(known, name))).await;
+        if group.as_deref() == Some("system:skiff-servers") && servers.begin_refresh() {
+            let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, Box::pin(self.refresh(servers, name))).await;
             if let Err(error) = refreshed.map_err(anyhow::Error::from).flatten() {
                 tracing::debug!("cannot update the list of the cluster's servers: {error:#}");
             }
@@ -327,11 +329,11 @@ impl Api {
         Ok(stream)
     }
 
-    async fn refresh(&self, known: &KnownServers, name: ServerName<'static>) -> anyhow::Result<()> {
+    async fn refresh(&self, servers: &KnownServers, name: ServerName<'static>) -> anyhow::Result<()> {
         let request = self.request("GET", addresses::PATH, "application/json").body(Full::new(Bytes::new()))?;
-        let mut sender = handshake(known.connect(self.tls.clone(), name).await?).await?;
+        let mut sender = handshake(servers.connect(self.tls.clone(), name).await?).await?;
         let cluster = response_value(sender.send_request(request).await?).await?;
-        Ok(known.remember(&skiff_json::from_value(cluster)?)?)
+        Ok(servers.remember(&skiff_json::from_value(cluster)?)?)
     }
 
     /// Returns the servers' addresses and the virtual IP. Older servers report neither.
@@ -346,14 +348,14 @@ impl Api {
 
     /// `host:port` of the server that responded last, which differs from [`Api::host`] after a failover.
     pub fn current_host(&self) -> String {
-        self.known.as_ref().map_or_else(|| self.host().to_owned(), |known| known.current())
+        self.known_servers.as_ref().map_or_else(|| self.host().to_owned(), |servers| servers.current())
     }
 
     /// Returns a client with the same credentials for one server of the cluster, without failover.
     pub fn at(&self, host: String) -> Api {
         let mut api = self.clone();
         api.server.host = host;
-        api.known = None;
+        api.known_servers = None;
         api
     }
 
@@ -381,12 +383,12 @@ impl Api {
         &self,
         method: &str,
         path: &str,
-        media: &str,
+        content_type: &str,
         body: Bytes,
     ) -> anyhow::Result<http::Response<Incoming>> {
         let mut request = self.request(method, path, "application/json");
         if !body.is_empty() {
-            request = request.header("content-type", media);
+            request = request.header("content-type", content_type);
         }
         let request = request.body(Full::new(body))?;
         Ok(self.connect().await?.send_request(request).await?)
@@ -438,8 +440,8 @@ impl Api {
     }
 
     /// Sends a request and parses the response. A failure Status becomes an error.
-    pub async fn call(&self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<Value> {
-        response_value(self.send(method, path, media, body).await?).await
+    pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<Value> {
+        response_value(self.send(method, path, content_type, body).await?).await
     }
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -454,8 +456,8 @@ impl Api {
     pub async fn delete(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
         self.call("DELETE", path, "application/json", body.to_string().into()).await
     }
-    pub async fn patch(&self, path: &str, media: &str, body: &Value) -> anyhow::Result<Value> {
-        self.call("PATCH", path, media, body.to_string().into()).await
+    pub async fn patch(&self, path: &str, content_type: &str, body: &Value) -> anyhow::Result<Value> {
+        self.call("PATCH", path, content_type, body.to_string().into()).await
     }
 }
 
@@ -480,13 +482,13 @@ pub struct ApiConnection {
 
 impl ApiConnection {
     /// Sends a request and parses the response. A failure Status becomes an error.
-    pub async fn call(&mut self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<Value> {
-        response_value(self.send(method, path, media, body).await?).await
+    pub async fn call(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<Value> {
+        response_value(self.send(method, path, content_type, body).await?).await
     }
 
     /// Like `call`, but reads and discards the response body.
-    pub async fn fetch(&mut self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<()> {
-        let response = self.send(method, path, media, body).await?;
+    pub async fn fetch(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> anyhow::Result<()> {
+        let response = self.send(method, path, content_type, body).await?;
         if !response.status().is_success() {
             return Err(response_error(response).await?);
         }
@@ -501,12 +503,12 @@ impl ApiConnection {
         &mut self,
         method: &str,
         path: &str,
-        media: &str,
+        content_type: &str,
         body: Bytes,
     ) -> anyhow::Result<http::Response<Incoming>> {
         let mut request = self.api.request(method, path, "application/json");
         if !body.is_empty() {
-            request = request.header("content-type", media);
+            request = request.header("content-type", content_type);
         }
         self.sender.ready().await.with_context(|| format!("the connection for {method} {path} is closed"))?;
         Ok(self.sender.send_request(request.body(Full::new(body))?).await?)

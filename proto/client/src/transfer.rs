@@ -22,21 +22,21 @@ fn chunks(
     description: String,
     write: impl FnOnce(&mut dyn Write) -> skiff_runtime::Result<()> + Send + 'static,
 ) -> mpsc::Receiver<pb::ImageChunk> {
-    let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
+    let (sender, receiver) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
     tokio::task::spawn_blocking(move || {
-        let mut writer = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter { send });
+        let mut writer = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter { sender });
         if let Err(error) = write(&mut writer) {
             tracing::warn!("sending image {description}: {error}");
         }
     });
-    receive
+    receiver
 }
 
 /// Streams the archive of an unpacked image, tagged only with these full names.
 pub fn send_as(store: &ImageStore, reference: String, names: Vec<String>) -> mpsc::Receiver<pb::ImageChunk> {
     let store = store.clone();
     let image = reference.clone();
-    chunks(reference, move |to| store.export_as(&image, Some(&names), to))
+    chunks(reference, move |writer| store.export_as(&image, Some(&names), writer))
 }
 
 /// Streams the packed blobs under a manifest, except those that the receiver has.
@@ -44,10 +44,10 @@ pub fn send_packed(
     store: &ImageStore,
     root: Digest,
     name: String,
-    without: BTreeSet<Digest>,
+    excluded: BTreeSet<Digest>,
 ) -> mpsc::Receiver<pb::ImageChunk> {
     let store = store.clone();
-    chunks(name.clone(), move |to| store.export_closure(&root, &[name], &without, to))
+    chunks(name.clone(), move |writer| store.export_closure(&root, &[name], &excluded, writer))
 }
 
 /// Runs `read` on a blocking thread over an archive that arrives in chunks.
@@ -94,31 +94,33 @@ pub async fn fetch_unpacked(
     record: &pb::ImageRecord,
     meter: &ProgressMeter<'_>,
 ) -> anyhow::Result<ImageRecord> {
-    let writing = store.writing();
+    let write_guard = store.writing();
     let architecture = store.architecture();
     // An older server reports an index without identifying the manifest blob, so all blobs are fetched.
     let lists_manifest = record.blobs.contains(&record.manifest);
-    let documents = request(record, architecture, |blob| {
+    let manifest_request = request(record, architecture, |blob| {
         !lists_manifest || blob.as_str() == record.manifest || blob.as_str() == record.digest
     });
-    let mut named =
-        receive(store, channel.clone(), documents, None, |store, archive| store.import_blobs(archive)).await?;
-    let (manifest, mut names) = named.pop().context("the server sent no image")?;
+    let mut manifests =
+        receive(store, channel.clone(), manifest_request, None, |store, archive| store.import_blobs(archive)).await?;
+    let (manifest, mut names) = manifests.pop().context("the server sent no image")?;
     for name in names.iter_mut().filter(|name| name.digest.is_none()) {
         name.digest = Digest::parse(&record.index).ok();
     }
 
     let missing = store.fetch_from_peers(&manifest, meter).await?;
     if !missing.is_empty() {
-        let rest = request(record, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));
-        receive(store, channel, rest, Some(meter), move |store, archive| store.import_layers(archive, &missing))
-            .await?;
+        let layer_request = request(record, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));
+        receive(store, channel, layer_request, Some(meter), move |store, archive| {
+            store.import_layers(archive, &missing)
+        })
+        .await?;
         meter.count(|progress| progress.layers = progress.layers_total);
     }
     let store = store.clone();
     let add = move || {
         // The task continues after cancellation, so it holds the guard.
-        let _writing = writing;
+        let _writing = write_guard;
         store.add(&manifest, &names)
     };
     Ok(tokio::task::spawn_blocking(add).await??)
@@ -142,21 +144,21 @@ async fn receive<T: Send + 'static>(
 ) -> anyhow::Result<T> {
     let reference = request.reference.clone();
     let mut stream = grpc::client(channel).image(request).await?.into_inner();
-    let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
+    let (sender, receiver) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
 
     let copy = async move {
         while let Some(chunk) = stream.message().await? {
             if let Some(meter) = meter {
                 meter.count(|progress| progress.bytes += chunk.data.len() as u64);
             }
-            if send.send(chunk).await.is_err() {
+            if sender.send(chunk).await.is_err() {
                 break;
             }
         }
         Ok::<_, tonic::Status>(())
     };
 
-    let (copied, imported) = tokio::join!(copy, read_archive(store, receive, read));
+    let (copied, imported) = tokio::join!(copy, read_archive(store, receiver, read));
     copied.with_context(|| format!("receiving the image {reference}"))?;
     imported
 }
@@ -182,14 +184,14 @@ impl Read for ChunkReader {
 }
 
 struct ChunkWriter {
-    send: mpsc::Sender<pb::ImageChunk>,
+    sender: mpsc::Sender<pb::ImageChunk>,
 }
 
 impl Write for ChunkWriter {
     fn write(&mut self, data: &[u8]) -> std::io::Result<usize> {
         let part = &data[..data.len().min(CHUNK_BYTES)];
         let chunk = pb::ImageChunk { data: bytes::Bytes::copy_from_slice(part) };
-        self.send.blocking_send(chunk).map_err(|_| std::io::ErrorKind::BrokenPipe)?;
+        self.sender.blocking_send(chunk).map_err(|_| std::io::ErrorKind::BrokenPipe)?;
         Ok(part.len())
     }
     fn flush(&mut self) -> std::io::Result<()> {

@@ -35,14 +35,14 @@ pub struct Selected {
 impl ConfigFile {
     pub fn read(path: &Path) -> anyhow::Result<ConfigFile> {
         let text = text::read(path).map_err(|error| {
-            let about = format!("reading the kubeconfig {}{}", path.display(), advice(path, error.kind()));
-            anyhow::Error::new(error).context(about)
+            let message = format!("reading the kubeconfig {}{}", path.display(), advice(path, error.kind()));
+            anyhow::Error::new(error).context(message)
         })?;
         ConfigFile::parse(&text, path)
     }
 
     pub fn parse(text: &str, path: &Path) -> anyhow::Result<ConfigFile> {
-        let about = format!("in the kubeconfig {}", path.display());
+        let location = format!("in the kubeconfig {}", path.display());
         // A snippet would quote credentials.
         let options = serde_yaml::options! {
             with_snippet: false,
@@ -50,14 +50,15 @@ impl ConfigFile {
             budget: serde_yaml::budget! { enforce_alias_anchor_ratio: false }
         };
         let value: Option<Value> = serde_yaml::from_str_with_options(text, options).with_context(|| {
-            let found = skiff_types::invisible::find_false_space(text);
-            found.map_or(about.clone(), |found| format!("{about}, line {}: {found}", found.line))
+            let false_space = skiff_types::invisible::find_false_space(text);
+            false_space
+                .map_or(location.clone(), |false_space| format!("{location}, line {}: {false_space}", false_space.line))
         })?;
 
         let value = value.unwrap_or_default();
-        ensure!(value.is_object() || value.is_null(), "{about}: expected the keys clusters, users and contexts");
+        ensure!(value.is_object() || value.is_null(), "{location}: expected the keys clusters, users and contexts");
         for list in ["clusters", "users", "contexts"] {
-            ensure!(value[list].is_array() || value[list].is_null(), "{about}: {list} is not a list");
+            ensure!(value[list].is_array() || value[list].is_null(), "{location}: {list} is not a list");
         }
 
         Ok(ConfigFile { path: path.to_owned(), value })
@@ -96,9 +97,10 @@ fn advice(path: &Path, failure: ErrorKind) -> &'static str {
 
 /// Reads the files of a `KUBECONFIG` list. Missing files are skipped, unless all are missing.
 pub fn read_list(list: &std::ffi::OsStr) -> anyhow::Result<Vec<ConfigFile>> {
-    let named = std::env::split_paths(list).filter(|path| !path.as_os_str().is_empty());
-    let (present, missing): (Vec<_>, Vec<_>) = named.partition(|path| path.try_exists().unwrap_or(true));
-    if present.is_empty() { missing } else { present }.iter().map(|path| ConfigFile::read(path)).collect()
+    let listed = std::env::split_paths(list).filter(|path| !path.as_os_str().is_empty());
+    let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
+    let to_read = if present.is_empty() { missing } else { present };
+    to_read.iter().map(|path| ConfigFile::read(path)).collect()
 }
 
 /// Selects `context`, or else the current context. The first file that defines a name wins.
@@ -109,18 +111,18 @@ pub fn select(files: &[ConfigFile], context: Option<&str>) -> anyhow::Result<Sel
         None => find(files, "context", current(), "current-context")?,
     };
 
-    let part = |section| {
+    let find_section = |section| {
         let field =
             if context.label.is_empty() { "current-context".into() } else { format!("{}.{section}", context.label) };
         find(files, section, context.text(section), &field)
     };
 
-    let cluster = part("cluster")?;
+    let cluster = find_section("cluster")?;
     ensure!(!cluster.label.is_empty(), "in the kubeconfig {}: clusters is empty", paths(files));
 
     // A context without a user is anonymous.
     let is_anonymous = !context.label.is_empty() && context.text("user").is_none();
-    let user = if is_anonymous { Entry::default() } else { part("user")? };
+    let user = if is_anonymous { Entry::default() } else { find_section("user")? };
     Ok(Selected { context, cluster, user })
 }
 
@@ -128,17 +130,17 @@ pub fn select(files: &[ConfigFile], context: Option<&str>) -> anyhow::Result<Sel
 fn find(files: &[ConfigFile], section: &'static str, name: Option<String>, field: &str) -> anyhow::Result<Entry> {
     let mut entries: Vec<_> = files.iter().flat_map(|file| file.entries(section)).collect();
     let names = entries.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-    let about = format!("in the kubeconfig {}: {field}", paths(files));
+    let location = format!("in the kubeconfig {}: {field}", paths(files));
 
     match name {
         None if entries.len() > 1 => {
-            bail!("{about} is not set; set it, or pass --context. The {section}s are: {names}")
+            bail!("{location} is not set; set it, or pass --context. The {section}s are: {names}")
         }
         None => Ok(entries.pop().unwrap_or_default().1),
         Some(name) => match entries.into_iter().find(|(entry_name, _)| *entry_name == name) {
             Some((_, entry)) => Ok(entry),
-            None if names.is_empty() => bail!("{about} is {name:?}, but there are no {section}s"),
-            None => bail!("{about} is {name:?}, but the {section}s are: {names}"),
+            None if names.is_empty() => bail!("{location} is {name:?}, but there are no {section}s"),
+            None => bail!("{location} is {name:?}, but the {section}s are: {names}"),
         },
     }
 }

@@ -26,7 +26,7 @@ pub struct Server {
 struct Url {
     scheme: String,
     /// `user:password`.
-    login: Option<String>,
+    userinfo: Option<String>,
     host: String,
     path: String,
 }
@@ -34,17 +34,17 @@ struct Url {
 /// Parses a URL with one of the schemes, which come with their default ports. The first scheme is the default.
 fn url(text: &str, schemes: &[(&str, u16)]) -> anyhow::Result<Url> {
     let (scheme, rest) = text.trim().split_once("://").unwrap_or((schemes[0].0, text.trim()));
-    let found = schemes.iter().find(|(known, _)| known.eq_ignore_ascii_case(scheme));
-    let (scheme, port) = found.with_context(|| format!("the scheme {scheme}:// is not supported"))?;
+    let scheme_entry = schemes.iter().find(|(supported, _)| supported.eq_ignore_ascii_case(scheme));
+    let (scheme, port) = scheme_entry.with_context(|| format!("the scheme {scheme}:// is not supported"))?;
 
     let uri: http::Uri = format!("{scheme}://{rest}").parse().context("not a URL")?;
     let authority = uri.authority().context("the URL has no host")?;
-    let (login, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
+    let (userinfo, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
     ensure!(authority.port().is_some() || address == authority.host(), "the port is not a number up to 65535");
 
     Ok(Url {
         scheme: (*scheme).to_owned(),
-        login: Some(login.to_owned()).filter(|login| !login.is_empty()),
+        userinfo: Some(userinfo.to_owned()).filter(|userinfo| !userinfo.is_empty()),
         host: format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(*port)),
         path: uri.path().trim_end_matches('/').to_owned(),
     })
@@ -96,9 +96,9 @@ impl Server {
             let head = [5, 1, 0, 3, u8::try_from(name.len())?];
             tcp.write_all(&[&head, name.as_bytes(), &port.to_be_bytes()].concat()).await?;
 
-            let [_, code, _, kind] = tcp.read_u32().await?.to_be_bytes();
+            let [_, code, _, address_type] = tcp.read_u32().await?.to_be_bytes();
             ensure!(code == 0, "SOCKS5 error {code}");
-            let address_bytes = match kind {
+            let address_bytes = match address_type {
                 1 => 4,
                 4 => 16,
                 _ => usize::from(tcp.read_u8().await?),
@@ -107,9 +107,14 @@ impl Server {
             return Ok(tcp);
         }
 
-        let login = proxy.login.as_deref().map(|login| percent_encoding::percent_decode_str(login).collect::<Vec<_>>());
-        let login = login.map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
-        let request = format!("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}\r\n", self.host, login.unwrap_or_default());
+        let userinfo = proxy
+            .userinfo
+            .as_deref()
+            .map(|userinfo| percent_encoding::percent_decode_str(userinfo).collect::<Vec<_>>());
+        let auth_header =
+            userinfo.map(|userinfo| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(userinfo)));
+        let request =
+            format!("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}\r\n", self.host, auth_header.unwrap_or_default());
         tcp.write_all(request.as_bytes()).await?;
 
         let mut head = Vec::new();
@@ -137,9 +142,9 @@ pub fn tls(
         (None, false) => {
             let pem =
                 |der| format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(der));
-            let system: String = rustls_native_certs::load_native_certs().certs.into_iter().map(pem).collect();
+            let system_roots: String = rustls_native_certs::load_native_certs().certs.into_iter().map(pem).collect();
             let cause = |error| format!("not set, and the system's trust store is unusable: {error}");
-            Trust::new(&system).map_err(|error| cluster.error("certificate-authority", cause(error)))?
+            Trust::new(&system_roots).map_err(|error| cluster.error("certificate-authority", cause(error)))?
         }
     };
     Ok(skiff_identity::client_with(&trust, identity)?)

@@ -66,7 +66,8 @@ fn run_plugin(user: &Entry, cluster: &Entry) -> anyhow::Result<Credentials> {
 
     let list = |field: &str| exec[field].as_array().into_iter().flatten();
     let text = |value: &Value| scalar(value).unwrap_or_default();
-    let output = Command::new(if name.contains('/') { user.path(&name) } else { name.clone().into() })
+    let program = if name.contains('/') { user.path(&name) } else { name.clone().into() };
+    let output = Command::new(program)
         .args(list("args").map(text))
         .envs(list("env").map(|variable| (text(&variable["name"]), text(&variable["value"]))))
         .env("KUBERNETES_EXEC_INFO", request.to_string())
