@@ -39,10 +39,10 @@ impl DriverError {
 
     fn of(method: &str, status: &Status) -> DriverError {
         let code = status.code();
-        let is_broken = std::error::Error::source(status).is_some();
+        let is_transport_error = std::error::Error::source(status).is_some();
         let may_continue = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Aborted);
         let message = format!("{method}: rpc error: code = {code:?} desc = {}", sanitize(status.message()));
-        DriverError { message, is_final: !is_broken && !may_continue }
+        DriverError { message, is_final: !is_transport_error && !may_continue }
     }
 }
 
@@ -62,20 +62,21 @@ pub async fn call_driver<T>(
     method: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, DriverError> {
-    let late = |_| Status::deadline_exceeded(format!("the driver did not respond within {} s", CALL_TIMEOUT.as_secs()));
-    let response = tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late).flatten();
+    let timed_out =
+        |_| Status::deadline_exceeded(format!("the driver did not respond within {} s", CALL_TIMEOUT.as_secs()));
+    let response = tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(timed_out).flatten();
     response.map(Response::into_inner).map_err(|status| DriverError::of(method, &status))
 }
 
 /// Like [`call_driver`], for cleanup calls, where `NotFound` counts as success.
 pub async fn undo<T>(method: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<(), DriverError> {
-    let undone = async {
+    let cleanup = async {
         match call.await {
             Err(status) if status.code() != Code::NotFound => Err(status),
             _ => Ok(Response::new(())),
         }
     };
-    call_driver(method, undone).await
+    call_driver(method, cleanup).await
 }
 
 /// A gRPC channel over an existing connection, which does not reconnect.
@@ -92,11 +93,16 @@ pub fn channel_over(connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'st
 pub async fn connect(socket: &Path) -> Result<UnixStream, ConnectError> {
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::OpenOptionsExt as _;
-    let fail = |error| format!("connecting to {}: {error}; check that the driver's pod is running", socket.display());
+    let describe_error =
+        |error| format!("connecting to {}: {error}; check that the driver's pod is running", socket.display());
     let parent = socket.parent().unwrap_or(socket);
-    let dir = std::fs::File::options().read(true).custom_flags(nix::libc::O_DIRECTORY).open(parent).map_err(fail)?;
-    let near = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
-    Ok(UnixStream::connect(near.join(socket.file_name().unwrap_or_default())).await.map_err(fail)?)
+    let dir = std::fs::File::options()
+        .read(true)
+        .custom_flags(nix::libc::O_DIRECTORY)
+        .open(parent)
+        .map_err(describe_error)?;
+    let dir_alias = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
+    Ok(UnixStream::connect(dir_alias.join(socket.file_name().unwrap_or_default())).await.map_err(describe_error)?)
 }
 
 #[cfg(test)]

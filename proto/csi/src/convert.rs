@@ -91,18 +91,18 @@ pub fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> VolumeC
         mount_flags: spec.mount_options.clone().unwrap_or_default(),
         volume_mount_group: String::new(),
     };
-    let block = is_block(spec);
+    let is_block_mode = is_block(spec);
     VolumeCapability {
-        block: block.then_some(Nothing {}),
-        mount: (!block).then_some(mount),
+        block: is_block_mode.then_some(Nothing {}),
+        mount: (!is_block_mode).then_some(mount),
         access_mode: Some(Numbered { number }),
     }
 }
 
 impl VolumeCapability {
     /// Downgrades to `SINGLE_NODE_WRITER` for drivers without the single-node multi-writer capability.
-    pub fn fit(&mut self, counts_writers: bool) {
-        if !counts_writers && self.access_mode.is_some_and(|mode| mode.number >= SINGLE_NODE_SINGLE_WRITER) {
+    pub fn fit(&mut self, supports_multi_writer: bool) {
+        if !supports_multi_writer && self.access_mode.is_some_and(|mode| mode.number >= SINGLE_NODE_SINGLE_WRITER) {
             self.access_mode = Some(Numbered { number: SINGLE_NODE_WRITER });
         }
     }
