@@ -14,7 +14,7 @@ use std::net::IpAddr;
 pub const SERVER_NAME: &str = "server.skiff.internal";
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-const CA_LIFE: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
+const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
 /// 2026-01-01. A clock that shows an earlier time is wrong.
 const EARLIEST_NOW: Timestamp = Timestamp::constant(1_767_225_600, 0);
 /// The default lifetime of server, node and user certificates: 365 days. [`Ca::with_leaf_life`] overrides it. They are
@@ -39,7 +39,7 @@ impl std::fmt::Debug for CertPair {
 pub struct Ca {
     pair: CertPair,
     pub(crate) issuer: Issuer<'static, KeyPair>,
-    leaf_life: SignedDuration,
+    leaf_lifetime: SignedDuration,
 }
 
 /// The subject of a certificate.
@@ -61,22 +61,24 @@ pub enum Subject {
 /// not due for renewal when it is issued.
 pub(crate) fn validity(
     now: Timestamp,
-    life: SignedDuration,
+    lifetime: SignedDuration,
 ) -> Result<(time::OffsetDateTime, time::OffsetDateTime), Error> {
-    let bad = || Error::BadLifetime(life);
-    if life < SignedDuration::from_secs(1) {
-        return Err(bad());
+    let invalid = || Error::BadLifetime(lifetime);
+    if lifetime < SignedDuration::from_secs(1) {
+        return Err(invalid());
     }
-    let at = |offset: SignedDuration| {
-        let second = now.checked_add(offset).map_err(|_| bad())?.as_second();
-        time::OffsetDateTime::from_unix_timestamp(second).map_err(|_| bad())
+    let time_at = |offset: SignedDuration| {
+        let second = now.checked_add(offset).map_err(|_| invalid())?.as_second();
+        time::OffsetDateTime::from_unix_timestamp(second).map_err(|_| invalid())
     };
-    Ok((at(-(life / 10).min(DAY))?, at(life)?))
+    Ok((time_at(-(lifetime / 10).min(DAY))?, time_at(lifetime)?))
 }
 
 /// The validity period of a CA. It is not renewed like a leaf, so it must cover the real time even if `now` is wrong.
 fn ca_validity(now: Timestamp) -> Result<(time::OffsetDateTime, time::OffsetDateTime), Error> {
-    Ok((validity(now.min(EARLIEST_NOW), CA_LIFE)?.0, validity(now.max(EARLIEST_NOW), CA_LIFE)?.1))
+    let (not_before, _) = validity(now.min(EARLIEST_NOW), CA_LIFETIME)?;
+    let (_, not_after) = validity(now.max(EARLIEST_NOW), CA_LIFETIME)?;
+    Ok((not_before, not_after))
 }
 
 impl Ca {
@@ -103,7 +105,7 @@ impl Ca {
     /// The input is not valid PEM, or the key matches no certificate.
     pub fn load(pair: CertPair) -> Result<Ca, Error> {
         let key = KeyPair::from_pem(&pair.key)?;
-        let is_ours = |pem: &String| {
+        let matches_key = |pem: &String| {
             let parsed = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok();
             let certificate = parsed.as_ref().and_then(|(_, pem)| pem.parse_x509().ok());
             certificate.is_some_and(|certificate| {
@@ -111,15 +113,16 @@ impl Ca {
             })
         };
 
-        let certificate = split_certificates(&pair.certificate).into_iter().find(is_ours).ok_or(Error::KeyMismatch)?;
+        let certificate =
+            split_certificates(&pair.certificate).into_iter().find(matches_key).ok_or(Error::KeyMismatch)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
-        Ok(Ca { pair: CertPair { certificate, key: pair.key }, issuer, leaf_life: LEAF_LIFE })
+        Ok(Ca { pair: CertPair { certificate, key: pair.key }, issuer, leaf_lifetime: LEAF_LIFE })
     }
 
     /// Sets the lifetime of issued certificates, which must be at least one second.
     #[must_use]
-    pub fn with_leaf_life(self, life: SignedDuration) -> Ca {
-        Ca { leaf_life: life, ..self }
+    pub fn with_leaf_life(self, lifetime: SignedDuration) -> Ca {
+        Ca { leaf_lifetime: lifetime, ..self }
     }
 
     pub fn pair(&self) -> &CertPair {
@@ -151,31 +154,31 @@ impl Ca {
 
     fn sign(&self, subject: &Subject, key: &impl PublicKeyData) -> Result<String, Error> {
         let mut params = CertificateParams::default();
-        (params.not_before, params.not_after) = validity(Timestamp::now(), self.leaf_life)?;
+        (params.not_before, params.not_after) = validity(Timestamp::now(), self.leaf_lifetime)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // RFC 5280, 4.2.1.1 requires it, and Python rejects a certificate without it since 3.13.
         params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
 
-        let mut name = |common: &str, group: Option<&str>| {
-            params.distinguished_name.push(DnType::CommonName, common);
+        let mut set_name = |common_name: &str, group: Option<&str>| {
+            params.distinguished_name.push(DnType::CommonName, common_name);
             if let Some(group) = group {
                 params.distinguished_name.push(DnType::OrganizationName, group);
             }
         };
         match subject {
             Subject::Server { name: server, names, addresses } => {
-                name(&format!("system:skiff-server:{server}"), Some("system:skiff-servers"));
+                set_name(&format!("system:skiff-server:{server}"), Some("system:skiff-servers"));
                 params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
                 params.subject_alt_names = alternative_names(&[&names[..], &[SERVER_NAME.into()]].concat(), addresses)?;
             }
             Subject::Kubelet { name: node, names, addresses } => {
-                name(&format!("system:node:{node}"), Some("system:nodes"));
+                set_name(&format!("system:node:{node}"), Some("system:nodes"));
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
                 params.subject_alt_names = alternative_names(names, addresses)?;
             }
-            Subject::Node { name: node } => name(&format!("system:node:{node}"), Some("system:nodes")),
-            Subject::User { name: user, group } => name(user, group.as_deref()),
+            Subject::Node { name: node } => set_name(&format!("system:node:{node}"), Some("system:nodes")),
+            Subject::User { name: user, group } => set_name(user, group.as_deref()),
         }
 
         let certificate = params.signed_by(key, &self.issuer)?;
@@ -213,8 +216,8 @@ impl CertPair {
     /// The time until renewal, or zero if it is due or the certificate is unparsable.
     pub fn renewal_in(&self) -> std::time::Duration {
         let now = Timestamp::now().as_second();
-        let left = self.first_half().filter(|half| half.contains(&now)).map_or(0, |half| half.end() - now + 1);
-        std::time::Duration::from_secs(u64::try_from(left).unwrap_or(0))
+        let remaining = self.first_half().filter(|half| half.contains(&now)).map_or(0, |half| half.end() - now + 1);
+        std::time::Duration::from_secs(u64::try_from(remaining).unwrap_or(0))
     }
 
     /// The first half of the certificate's lifetime, in Unix seconds.
@@ -222,9 +225,9 @@ impl CertPair {
         let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();
-        let from = validity.not_before.timestamp();
-        let to = validity.not_after.timestamp();
-        Some(from..=from.saturating_add(to.saturating_sub(from) / 2))
+        let not_before = validity.not_before.timestamp();
+        let not_after = validity.not_after.timestamp();
+        Some(not_before..=not_before.saturating_add(not_after.saturating_sub(not_before) / 2))
     }
 }
 
@@ -271,14 +274,14 @@ pub fn issuer_hash(pem: &str) -> Option<String> {
 
 /// A short fingerprint of the trusted CAs and the issuer of the presented certificate, for comparing trust state
 /// between machines.
-pub fn trust_fingerprint(trusted: &str, shown: &str) -> String {
+pub fn trust_fingerprint(trusted: &str, presented: &str) -> String {
     let trusted: Vec<_> = split_certificates(trusted)
         .iter()
         .filter_map(|pem| hash(pem).ok())
         .map(|digest| digest[..16].to_owned())
         .collect();
-    let shown = issuer_hash(shown).map_or_else(|| "nobody".to_owned(), |digest| digest[..16].to_owned());
-    format!("{}/{shown}", trusted.join("+"))
+    let issuer = issuer_hash(presented).map_or_else(|| "nobody".to_owned(), |digest| digest[..16].to_owned());
+    format!("{}/{issuer}", trusted.join("+"))
 }
 
 /// The common name in a certificate (DER).

@@ -48,19 +48,20 @@ impl Request {
     fn parse(request: &str) -> Result<Request, Error> {
         let malformed = || Error::Pem("a certificate request".into());
         let (_, pem) = x509_parser::pem::parse_x509_pem(request.as_bytes()).map_err(|_| malformed())?;
-        let (_, read) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| malformed())?;
-        read.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+        let (_, parsed) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| malformed())?;
+        parsed.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
 
-        let info = &read.certification_request_info;
+        let info = &parsed.certification_request_info;
         // The subject that is authorized here must be exactly what other parsers see.
-        let text = |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().map(str::to_owned).ok();
-        let is_readable = info.subject.iter_attributes().all(|part| text(part).is_some());
+        let text =
+            |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| attribute.as_str().map(str::to_owned).ok();
+        let is_readable = info.subject.iter_attributes().all(|attribute| text(attribute).is_some());
         if !is_readable || info.subject.iter_common_name().count() > 1 {
             return Err(Error::BadSubject);
         }
 
         let mut names = Vec::new();
-        for extension in read.requested_extensions().into_iter().flatten() {
+        for extension in parsed.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(alternative_names) = extension {
                 for name in &alternative_names.general_names {
                     names.extend(alternative_name(name)?);
@@ -107,7 +108,7 @@ impl Ca {
     ///
     /// # Errors
     /// The request is invalid, uses the servers' reserved name, or has an unsupported usage.
-    pub fn sign_csr(&self, request: &str, usages: &[String], life: SignedDuration) -> Result<String, Error> {
+    pub fn sign_csr(&self, request: &str, usages: &[String], lifetime: SignedDuration) -> Result<String, Error> {
         let csr = Request::parse(request)?;
 
         let mut params = CertificateParams::default();
@@ -121,8 +122,8 @@ impl Ca {
             }
         }
 
-        params.not_after = validity(Timestamp::now(), life)?.1;
-        params.not_before = params.not_after - life.unsigned_abs() - BACKDATE.unsigned_abs();
+        params.not_after = validity(Timestamp::now(), lifetime)?.1;
+        params.not_before = params.not_after - lifetime.unsigned_abs() - BACKDATE.unsigned_abs();
         for usage in usages {
             match usage.as_str() {
                 "digital signature" => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
@@ -135,16 +136,16 @@ impl Ca {
 
         let certificate = params.signed_by(&csr, &self.issuer)?;
         let certificate = self.with_csr_subject(certificate.der(), &csr)?;
-        let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", certificate), lines))
+        let encoding = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", certificate), encoding))
     }
 
     /// Re-signs a certificate with the request's subject and key, as DER. This is needed because rcgen writes one
     /// attribute per type, and a user may be in several organizations.
     fn with_csr_subject(&self, certificate: &[u8], request: &Request) -> Result<Vec<u8>, Error> {
-        let bad = || Error::Pem("a certificate".into());
+        let malformed = || Error::Pem("a certificate".into());
         let parts = |der: &[u8]| {
-            yasna::parse_der(der, |reader| reader.collect_sequence_of(|part| part.read_der())).map_err(|_| bad())
+            yasna::parse_der(der, |reader| reader.collect_sequence_of(|part| part.read_der())).map_err(|_| malformed())
         };
         let join = |parts: &[Vec<u8>]| {
             let write =
@@ -152,10 +153,10 @@ impl Ca {
             yasna::construct_der(|writer| writer.write_sequence(write))
         };
 
-        let [body, algorithm, _] = &parts(certificate)?[..] else { return Err(bad()) };
+        let [body, algorithm, _] = &parts(certificate)?[..] else { return Err(malformed()) };
         // RFC 5280, section 4.1: version, serial number, signature, issuer, validity, subject, key.
         let mut body = parts(body)?;
-        body.get_mut(5..7).ok_or_else(bad)?.clone_from_slice(&[request.subject.clone(), request.key.clone()]);
+        body.get_mut(5..7).ok_or_else(malformed)?.clone_from_slice(&[request.subject.clone(), request.key.clone()]);
         let body = join(&body);
 
         let signature = self.issuer.key().sign(&body)?;

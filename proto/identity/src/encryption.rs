@@ -22,7 +22,7 @@ const MARK: &[u8] = b"\0skiff-sealed";
 const VERSION: u8 = 1;
 const ID_BYTES: usize = 8;
 const KEY_BYTES: usize = 32;
-const HEAD_BYTES: usize = MARK.len() + 1 + ID_BYTES + NONCE_LEN;
+const HEADER_BYTES: usize = MARK.len() + 1 + ID_BYTES + NONCE_LEN;
 
 /// A random key identifier that reveals nothing about the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -99,9 +99,9 @@ impl EncryptionKey {
     }
 }
 
-fn random(into: &mut [u8]) -> Result<(), Error> {
+fn random(buffer: &mut [u8]) -> Result<(), Error> {
     SystemRandom::new()
-        .fill(into)
+        .fill(buffer)
         .map_err(|_| Error::EncryptionKeys("the system random number generator failed".into()))
 }
 
@@ -193,7 +193,7 @@ pub enum DecryptError {
 /// The active keys and their ciphers. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Keyring {
-    ready: Arc<RwLock<Arc<Ciphers>>>,
+    active: Arc<RwLock<Arc<Ciphers>>>,
 }
 
 #[derive(Default)]
@@ -204,7 +204,7 @@ struct Ciphers {
 
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.ready().keys, f)
+        fmt::Debug::fmt(&self.snapshot().keys, f)
     }
 }
 
@@ -225,16 +225,16 @@ impl Keyring {
     /// Fails if a key is invalid, in which case the old keys remain.
     pub fn replace(&self, keys: EncryptionKeys) -> Result<(), Error> {
         let ciphers = keys.keys.iter().map(|key| Ok((key.id, key.cipher()?))).collect::<Result<_, Error>>()?;
-        *self.ready.write() = Arc::new(Ciphers { keys, ciphers });
+        *self.active.write() = Arc::new(Ciphers { keys, ciphers });
         Ok(())
     }
 
-    fn ready(&self) -> Arc<Ciphers> {
-        self.ready.read().clone()
+    fn snapshot(&self) -> Arc<Ciphers> {
+        self.active.read().clone()
     }
 
     pub fn keys(&self) -> EncryptionKeys {
-        self.ready().keys.clone()
+        self.snapshot().keys.clone()
     }
 
     /// Encrypts a value for a store key. Returns `None` if encryption is disabled.
@@ -242,15 +242,15 @@ impl Keyring {
     /// # Errors
     /// Fails if the system random number generator fails. The value must then not be written.
     pub fn seal(&self, store_key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let ready = self.ready();
-        let Some((id, cipher)) = ready.keys.current.and_then(|id| ready.ciphers.get_key_value(&id)) else {
+        let active = self.snapshot();
+        let Some((id, cipher)) = active.keys.current.and_then(|id| active.ciphers.get_key_value(&id)) else {
             return Ok(None);
         };
 
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;
 
-        let mut sealed = Vec::with_capacity(HEAD_BYTES + value.len() + AES_256_GCM.tag_len());
+        let mut sealed = Vec::with_capacity(HEADER_BYTES + value.len() + AES_256_GCM.tag_len());
         sealed.extend_from_slice(MARK);
         sealed.push(VERSION);
         sealed.extend_from_slice(&id.0);
@@ -261,7 +261,7 @@ impl Keyring {
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
                 Aad::from(store_key),
-                sealed.get_mut(HEAD_BYTES..).unwrap_or_default(),
+                sealed.get_mut(HEADER_BYTES..).unwrap_or_default(),
             )
             .map_err(|_| Error::EncryptionKeys("the value is too large to encrypt".into()))?;
         sealed.extend_from_slice(tag.as_ref());
@@ -274,27 +274,27 @@ impl Keyring {
     /// See [`DecryptError`].
     pub fn open(&self, store_key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, DecryptError> {
         let Some(rest) = value.strip_prefix(MARK) else { return Ok(None) };
-        let Some((nonce, id)) = head(rest) else { return Err(DecryptError::UnknownFormat) };
-        let ready = self.ready();
-        let cipher = ready.ciphers.get(&id).ok_or(DecryptError::UnknownKey(id))?;
+        let Some((nonce, id)) = parse_header(rest) else { return Err(DecryptError::UnknownFormat) };
+        let active = self.snapshot();
+        let cipher = active.ciphers.get(&id).ok_or(DecryptError::UnknownKey(id))?;
 
-        let mut inside = value.get(HEAD_BYTES..).unwrap_or_default().to_vec();
+        let mut plaintext = value.get(HEADER_BYTES..).unwrap_or_default().to_vec();
         let nonce = Nonce::assume_unique_for_key(nonce);
         let length = cipher
-            .open_in_place(nonce, Aad::from(store_key), &mut inside)
+            .open_in_place(nonce, Aad::from(store_key), &mut plaintext)
             .map_err(|_| DecryptError::Damaged(id))?
             .len();
-        inside.truncate(length);
-        Ok(Some(inside))
+        plaintext.truncate(length);
+        Ok(Some(plaintext))
     }
 }
 
 /// The ID of the key that encrypted a value. `None` for plaintext or an unknown format.
 pub fn sealed_with(value: &[u8]) -> Option<KeyId> {
-    head(value.strip_prefix(MARK)?).map(|(_, id)| id)
+    parse_header(value.strip_prefix(MARK)?).map(|(_, id)| id)
 }
 
-fn head(after_mark: &[u8]) -> Option<([u8; NONCE_LEN], KeyId)> {
+fn parse_header(after_mark: &[u8]) -> Option<([u8; NONCE_LEN], KeyId)> {
     let (version, rest) = after_mark.split_first()?;
     let (id, rest) = rest.split_first_chunk::<ID_BYTES>()?;
     let (nonce, _) = rest.split_first_chunk::<NONCE_LEN>()?;
@@ -306,13 +306,13 @@ mod digits {
     use super::KEY_BYTES;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(key: &[u8; KEY_BYTES], to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(key: &[u8; KEY_BYTES], serializer: S) -> Result<S::Ok, S::Error> {
         let text: String = hex::encode(key);
-        to.serialize_str(&text)
+        serializer.serialize_str(&text)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<[u8; KEY_BYTES], D::Error> {
-        let text = String::deserialize(from)?;
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[u8; KEY_BYTES], D::Error> {
+        let text = String::deserialize(deserializer)?;
         let bytes = hex::decode(&text).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.ok_or_else(|| D::Error::custom("not 64 hexadecimal digits"))
     }
@@ -339,7 +339,7 @@ mod tests {
         assert_eq!(ring.open(STORE_KEY, &sealed), Ok(Some(PLAIN.to_vec())));
         assert_ne!(ring.seal(STORE_KEY, PLAIN).unwrap().unwrap(), sealed, "each encryption uses a new nonce");
         assert_eq!(ring.open(b"/registry/core/secrets/a/c", &sealed), Err(DecryptError::Damaged(id)));
-        for at in HEAD_BYTES - NONCE_LEN..sealed.len() {
+        for at in HEADER_BYTES - NONCE_LEN..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
             assert_eq!(ring.open(STORE_KEY, &changed), Err(DecryptError::Damaged(id)), "byte {at}");

@@ -35,7 +35,7 @@ pub struct KeyResponse {
     sealed: Vec<u8>,
 }
 
-fn pair() -> Result<(EphemeralPrivateKey, Vec<u8>), Error> {
+fn generate_key_pair() -> Result<(EphemeralPrivateKey, Vec<u8>), Error> {
     let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new())
         .map_err(|_| transfer_error("the random number generator failed"))?;
     let public =
@@ -44,12 +44,17 @@ fn pair() -> Result<(EphemeralPrivateKey, Vec<u8>), Error> {
 }
 
 /// The single-use cipher that both sides derive.
-fn cipher(private: EphemeralPrivateKey, peer_key: &[u8], to: &[u8], from: &[u8]) -> Result<LessSafeKey, Error> {
+fn cipher(
+    private: EphemeralPrivateKey,
+    peer_key: &[u8],
+    requester_key: &[u8],
+    responder_key: &[u8],
+) -> Result<LessSafeKey, Error> {
     let peer_key = UnparsedPublicKey::new(&X25519, peer_key);
     let agreed = agree_ephemeral(private, &peer_key, |shared| {
         let secret = Salt::new(HKDF_SHA256, PURPOSE).extract(shared);
-        let bound = [to, from];
-        let key = secret.expand(&bound, &AES_256_GCM).map(UnboundKey::from);
+        let info = [requester_key, responder_key];
+        let key = secret.expand(&info, &AES_256_GCM).map(UnboundKey::from);
         key.map(LessSafeKey::new)
     });
     agreed.ok().and_then(Result::ok).ok_or_else(|| transfer_error("the peer's public key is invalid"))
@@ -64,7 +69,7 @@ impl KeyRequest {
     /// # Errors
     /// The system's random number generator failed.
     pub fn new() -> Result<KeyRequest, Error> {
-        pair().map(|(private, public)| KeyRequest { private, public })
+        generate_key_pair().map(|(private, public)| KeyRequest { private, public })
     }
 
     /// The public key to publish.
@@ -98,11 +103,11 @@ impl KeyRequest {
 /// # Errors
 /// `to` is not a valid public key.
 pub fn respond(key: &EncryptionKey, to: &[u8]) -> Result<KeyResponse, Error> {
-    let (private, from) = pair()?;
+    let (private, from) = generate_key_pair()?;
     let cipher = cipher(private, to, to, &from)?;
     let mut sealed = skiff_json::to_vec(key).map_err(|_| transfer_error("cannot serialize the key"))?;
-    let done = cipher.seal_in_place_append_tag(nonce(), Aad::from(PURPOSE), &mut sealed);
-    done.map_err(|_| transfer_error("cannot encrypt the key"))?;
+    let encrypted = cipher.seal_in_place_append_tag(nonce(), Aad::from(PURPOSE), &mut sealed);
+    encrypted.map_err(|_| transfer_error("cannot encrypt the key"))?;
     Ok(KeyResponse { id: key.id, to: to.to_vec(), from, sealed })
 }
 

@@ -70,8 +70,8 @@ fn entry(config: &Value, list: &str, section: &str, name: &Value) -> anyhow::Res
         (None, [entry]) => Ok(entry[section].clone()),
         (None, _) => bail!("{list} has several entries, and current-context is not set"),
         (Some(name), _) => {
-            let found = entries.iter().find(|entry| entry["name"] == name);
-            found.map(|entry| entry[section].clone()).with_context(|| format!("{list} has no {name:?}"))
+            let named_entry = entries.iter().find(|entry| entry["name"] == name);
+            named_entry.map(|entry| entry[section].clone()).with_context(|| format!("{list} has no {name:?}"))
         }
     }
 }

@@ -41,7 +41,7 @@ pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'
         _ => !extension.critical,
     });
 
-    let has_signed = |ca: X509Certificate<'_>| {
+    let is_issuer = |ca: X509Certificate<'_>| {
         ca.subject().as_raw() == leaf.issuer().as_raw()
             && ca.is_ca()
             && matches!(ca.name_constraints(), Ok(None))
@@ -52,7 +52,7 @@ pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'
         && allows_use
         && leaf.validity().is_valid_at(now)
         && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm)
-        && cas.iter().filter_map(parse).any(has_signed)
+        && cas.iter().filter_map(parse).any(is_issuer)
 }
 
 fn is_signed_by(leaf: &X509Certificate<'_>, key: &SubjectPublicKeyInfo<'_>) -> bool {
@@ -94,8 +94,8 @@ pub(crate) fn verify_handshake(
         return rustls::crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
     }
 
-    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
-    let is_valid = of_scheme
+    let scheme_algorithms = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+    let is_valid = scheme_algorithms
         .flat_map(|(_, algorithms)| algorithms.iter())
         .any(|algorithm| verifies(*algorithm, key, message, signature.signature()));
     if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }

@@ -42,15 +42,18 @@ pub fn client(ca: &str, identity: Option<&CertPair>) -> Result<ClientConfig, Err
 
 /// Like [`client`], with a certificate and CAs that can be replaced at run time.
 pub fn client_with(trust: &Trust, identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_by(Arc::new(trust.clone()), identity)
+    client_with_verifier(Arc::new(trust.clone()), identity)
 }
 
 /// A client configuration that does not verify the server's certificate.
 pub fn insecure_client(identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
-    client_by(Arc::new(AcceptAnyCert::default()), identity)
+    client_with_verifier(Arc::new(AcceptAnyCert::default()), identity)
 }
 
-fn client_by(verifier: Arc<dyn ServerCertVerifier>, identity: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
+fn client_with_verifier(
+    verifier: Arc<dyn ServerCertVerifier>,
+    identity: Option<&ReloadableCert>,
+) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -81,11 +81,11 @@ impl FromStr for Token {
             _ => return Err(invalid("its second part is neither `agent` nor `server`")),
         };
 
-        let is_plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        let is_alphanumeric = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
         if ca_hash.len() != 64 || !ca_hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(invalid("its CA hash is not 64 hexadecimal digits"));
         }
-        if id.len() != 6 || secret.len() != 16 || !is_plain(id) || !is_plain(secret) {
+        if id.len() != 6 || secret.len() != 16 || !is_alphanumeric(id) || !is_alphanumeric(secret) {
             return Err(invalid("its ID or secret is malformed"));
         }
         Ok(Token { ca_hash: ca_hash.to_ascii_lowercase(), role, id: id.into(), secret: secret.into() })

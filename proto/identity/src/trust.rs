@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The trusted CAs. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Trust {
-    now: Arc<RwLock<Arc<TrustedCas>>>,
+    current: Arc<RwLock<Arc<TrustedCas>>>,
     /// Front proxy CAs. They are never used for server certificates or ordinary user certificates.
     proxies: Arc<RwLock<Option<Arc<TrustedCas>>>>,
 }
@@ -36,7 +36,7 @@ struct TrustedCas {
 
 impl TrustedCas {
     fn new(pem: &str) -> Result<TrustedCas, Error> {
-        let verifier = |error: &dyn std::fmt::Display| Error::Verifier(error.to_string());
+        let verifier_error = |error: &dyn std::fmt::Display| Error::Verifier(error.to_string());
         let roots = roots(pem)?;
 
         let mut names = Vec::new();
@@ -52,8 +52,8 @@ impl TrustedCas {
             pem: pem.to_owned(),
             names,
             certificates: certificates(pem)?,
-            clients: clients.build().map_err(|error| verifier(&error))?,
-            servers: servers.build().map_err(|error| verifier(&error))?,
+            clients: clients.build().map_err(|error| verifier_error(&error))?,
+            servers: servers.build().map_err(|error| verifier_error(&error))?,
         })
     }
 
@@ -68,7 +68,7 @@ impl Trust {
     /// # Errors
     /// Fails if the text has no certificate or has invalid content.
     pub fn new(pem: &str) -> Result<Trust, Error> {
-        Ok(Trust { now: Arc::new(RwLock::new(Arc::new(TrustedCas::new(pem)?))), proxies: Arc::default() })
+        Ok(Trust { current: Arc::new(RwLock::new(Arc::new(TrustedCas::new(pem)?))), proxies: Arc::default() })
     }
 
     /// Also accepts client certificates from these front proxy CAs. A front proxy passes the user's identity in
@@ -97,23 +97,23 @@ impl Trust {
     /// See [`Trust::new`]. Nothing changes on failure.
     pub fn replace(&self, pem: &str) -> Result<(), Error> {
         let new = Arc::new(TrustedCas::new(pem)?);
-        *self.now.write() = new;
+        *self.current.write() = new;
         Ok(())
     }
 
     /// The trusted CAs as PEM.
     pub fn pem(&self) -> String {
-        self.now().pem.clone()
+        self.current().pem.clone()
     }
 
-    fn now(&self) -> Arc<TrustedCas> {
-        self.now.read().clone()
+    fn current(&self) -> Arc<TrustedCas> {
+        self.current.read().clone()
     }
 
     /// Whether the issuer name of a certificate (DER) matches a trusted CA. It does not check the signature, which was
     /// verified in the handshake.
     pub fn is_trusted_issuer(&self, der: &[u8]) -> bool {
-        self.now().is_trusted_issuer(der) || self.is_proxy(der)
+        self.current().is_trusted_issuer(der) || self.is_proxy(der)
     }
 }
 
@@ -135,7 +135,7 @@ impl ClientCertVerifier for Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let trusted = self.now();
+        let trusted = self.current();
         match (trusted.clients.verify_client_cert(leaf, intermediates, now), self.proxies()) {
             (Err(_), _) if openssl_style::is_trusted(leaf, Side::Client, &trusted.certificates, now) => {
                 Ok(ClientCertVerified::assertion())
@@ -161,7 +161,7 @@ impl ClientCertVerifier for Trust {
         openssl_style::verify_handshake(message, certificate, signature, true)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.now().clients.supported_verify_schemes()
+        self.current().clients.supported_verify_schemes()
     }
 }
 
@@ -174,7 +174,7 @@ impl ServerCertVerifier for Trust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.now().servers.verify_server_cert(leaf, intermediates, name, ocsp, now)
+        self.current().servers.verify_server_cert(leaf, intermediates, name, ocsp, now)
     }
     fn verify_tls12_signature(
         &self,
@@ -182,7 +182,7 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.now().servers.verify_tls12_signature(message, certificate, signature)
+        self.current().servers.verify_tls12_signature(message, certificate, signature)
     }
     fn verify_tls13_signature(
         &self,
@@ -190,9 +190,9 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.now().servers.verify_tls13_signature(message, certificate, signature)
+        self.current().servers.verify_tls13_signature(message, certificate, signature)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.now().servers.supported_verify_schemes()
+        self.current().servers.supported_verify_schemes()
     }
 }
