@@ -79,14 +79,14 @@ impl Value {
     pub fn get(&self, index: impl Index) -> Option<&Value> {
         match index.step() {
             Step::Key(key) => self.as_object()?.get(key),
-            Step::Position(at) => self.as_array()?.get(at),
+            Step::Position(position) => self.as_array()?.get(position),
         }
     }
 
     pub fn get_mut(&mut self, index: impl Index) -> Option<&mut Value> {
         match index.step() {
             Step::Key(key) => self.as_object_mut()?.get_mut(key),
-            Step::Position(at) => self.as_array_mut()?.get_mut(at),
+            Step::Position(position) => self.as_array_mut()?.get_mut(position),
         }
     }
 
@@ -113,7 +113,7 @@ impl Value {
         }
         match (self, step) {
             (Value::Object(map), Step::Key(key)) => map.entry(key).or_insert(Value::Null),
-            (Value::Array(items), Step::Position(at)) => &mut items[at],
+            (Value::Array(items), Step::Position(position)) => &mut items[position],
             (_, step) => panic!("a JSON value of this type has no {step:?}"),
         }
     }
@@ -121,12 +121,12 @@ impl Value {
 
 fn segments(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>> {
     let mut parts = pointer.split('/');
-    parts.next().filter(|before| before.is_empty())?;
-    Some(
-        parts.map(
-            |part| if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() },
-        ),
-    )
+    parts.next().filter(|first| first.is_empty())?;
+    Some(parts.map(unescape_segment))
+}
+
+fn unescape_segment(segment: &str) -> Cow<'_, str> {
+    if segment.contains('~') { segment.replace("~1", "/").replace("~0", "~").into() } else { segment.into() }
 }
 
 /// An array index in a pointer has no sign and no leading zeros.

@@ -21,13 +21,13 @@ struct Positions {
 }
 
 impl Positions {
-    fn add<V>(&mut self, list: &[(Name, V)], at: usize) {
-        let hash = |at: &usize| self.hasher.hash_one(list[*at].0.as_str());
-        self.table.insert_unique(hash(&at), at, hash);
+    fn add<V>(&mut self, list: &[(Name, V)], position: usize) {
+        let hash = |position: &usize| self.hasher.hash_one(list[*position].0.as_str());
+        self.table.insert_unique(hash(&position), position, hash);
     }
 
-    fn remove(&mut self, key: &str, at: usize) {
-        if let Ok(entry) = self.table.find_entry(self.hasher.hash_one(key), |found| *found == at) {
+    fn remove(&mut self, key: &str, position: usize) {
+        if let Ok(entry) = self.table.find_entry(self.hasher.hash_one(key), |candidate| *candidate == position) {
             entry.remove();
         }
     }
@@ -54,38 +54,40 @@ impl<V> Members<V> {
     pub fn position(&self, key: &str) -> Option<usize> {
         match &self.index {
             None => self.list.iter().position(|(name, _)| **name == key),
-            Some(index) => index.table.find(index.hasher.hash_one(key), |at| *self.list[*at].0 == key).copied(),
+            Some(index) => {
+                index.table.find(index.hasher.hash_one(key), |position| *self.list[*position].0 == key).copied()
+            }
         }
     }
 
     /// Appends a member whose key is absent, and returns its position.
     pub fn push(&mut self, key: Name, value: V) -> usize {
-        let at = self.list.len();
+        let position = self.list.len();
         self.list.push((key, value));
         match &mut self.index {
-            Some(index) => index.add(&self.list, at),
-            None if at < LINEAR_MAX => {}
+            Some(index) => index.add(&self.list, position),
+            None if position < LINEAR_MAX => {}
             None => self.reindex(),
         }
-        at
+        position
     }
 
     pub fn insert(&mut self, key: Name, value: V) -> Option<V> {
-        if let Some(at) = self.position(&key) {
-            return Some(std::mem::replace(&mut self.list[at].1, value));
+        if let Some(position) = self.position(&key) {
+            return Some(std::mem::replace(&mut self.list[position].1, value));
         }
         self.push(key, value);
         None
     }
 
     /// Removes a member and keeps the order of the others.
-    pub fn shift_remove(&mut self, at: usize) -> V {
-        let (key, value) = self.list.remove(at);
+    pub fn shift_remove(&mut self, position: usize) -> V {
+        let (key, value) = self.list.remove(position);
         if let Some(index) = &mut self.index {
-            index.remove(&key, at);
-            if at < self.list.len() {
-                for later in index.table.iter_mut() {
-                    *later -= usize::from(*later > at);
+            index.remove(&key, position);
+            if position < self.list.len() {
+                for other in index.table.iter_mut() {
+                    *other -= usize::from(*other > position);
                 }
             }
         }
@@ -93,22 +95,22 @@ impl<V> Members<V> {
     }
 
     /// Removes a member in constant time, by moving the last one into its place.
-    pub fn swap_remove(&mut self, at: usize) -> V {
-        let (key, value) = self.list.swap_remove(at);
+    pub fn swap_remove(&mut self, position: usize) -> V {
+        let (key, value) = self.list.swap_remove(position);
         if let Some(index) = &mut self.index {
-            index.remove(&key, at);
-            if let Some((moved, _)) = self.list.get(at) {
+            index.remove(&key, position);
+            if let Some((moved, _)) = self.list.get(position) {
                 index.remove(moved, self.list.len());
-                index.add(&self.list, at);
+                index.add(&self.list, position);
             }
         }
         value
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&String, &mut V) -> bool) {
-        let before = self.list.len();
+        let old_len = self.list.len();
         self.list.retain_mut(|(key, value)| keep(key, value));
-        if self.list.len() < before {
+        if self.list.len() < old_len {
             self.reindex();
         }
     }
@@ -121,8 +123,8 @@ impl<V> Members<V> {
     fn reindex(&mut self) {
         self.index = (self.list.len() > LINEAR_MAX).then(|| {
             let mut index = Box::<Positions>::default();
-            for at in 0..self.list.len() {
-                index.add(&self.list, at);
+            for position in 0..self.list.len() {
+                index.add(&self.list, position);
             }
             index
         });

@@ -29,8 +29,8 @@ fn intern(text: &str) -> Option<&'static String> {
     let first = slot_of(text.as_bytes());
     (first..first + PROBES_MAX).find_map(|slot| {
         let slot = &INTERNED[slot % SLOTS];
-        let claim = || is_field_name(text).then(|| slot.get_or_init(|| Box::leak(Box::new(text.to_owned()))));
-        slot.get().or_else(claim).copied().filter(|known| *known == text)
+        let occupy = || is_field_name(text).then(|| slot.get_or_init(|| Box::leak(Box::new(text.to_owned()))));
+        slot.get().or_else(occupy).copied().filter(|interned| *interned == text)
     })
 }
 

@@ -45,12 +45,12 @@ impl Document {
     }
 
     pub fn root(&self) -> Tokens<'_> {
-        Tokens { document: self, at: 0, object: 0 }
+        Tokens { document: self, offset: 0, object: 0 }
     }
 
     /// The keys and values of an object, followed by [`Token::End`].
     pub fn inside(&self, object: u32) -> Tokens<'_> {
-        Tokens { document: self, at: self.objects[object as usize].start as usize + 1, object: object + 1 }
+        Tokens { document: self, offset: self.objects[object as usize].start as usize + 1, object: object + 1 }
     }
 }
 
@@ -62,58 +62,59 @@ struct Scanner<'t> {
 }
 
 impl Scanner<'_> {
-    fn byte(&self, at: usize) -> Option<u8> {
-        self.text.as_bytes().get(at).copied()
+    fn byte(&self, offset: usize) -> Option<u8> {
+        self.text.as_bytes().get(offset).copied()
     }
 
-    fn value(&mut self, at: usize, depth: usize) -> Option<usize> {
-        let word = |word: &str| self.text[at..].starts_with(word).then_some(at + word.len());
-        match self.byte(at)? {
-            b'"' => Some(string_end(self.text, at)?.0),
+    fn value(&mut self, offset: usize, depth: usize) -> Option<usize> {
+        let word = |word: &str| self.text[offset..].starts_with(word).then_some(offset + word.len());
+        match self.byte(offset)? {
+            b'"' => Some(string_end(self.text, offset)?.0),
             open @ (b'{' | b'[') => {
                 self.depth = self.depth.max(depth);
-                match (open, self.byte(at + 1)?) {
+                match (open, self.byte(offset + 1)?) {
                     _ if depth > DEPTH_MAX => None,
-                    (b'{', b'}') | (b'[', b']') => Some(at + 2),
-                    (b'{', _) => self.object(at, depth),
-                    _ => self.array(at, depth),
+                    (b'{', b'}') | (b'[', b']') => Some(offset + 2),
+                    (b'{', _) => self.object(offset, depth),
+                    _ => self.array(offset, depth),
                 }
             }
             b't' => word("true"),
             b'f' => word("false"),
             b'n' => word("null"),
-            _ => Some(number(self.text, at)?.1),
+            _ => Some(number(self.text, offset)?.1),
         }
     }
 
     fn object(&mut self, start: usize, depth: usize) -> Option<usize> {
         let slot = self.objects.len();
-        let mut at = start;
+        let mut offset = start;
         let mut len = 1;
         self.objects.push(Extent::default());
 
         loop {
-            (self.byte(at + 1)? == b'"').then_some(())?;
-            at = string_end(self.text, at + 1)?.0;
-            (self.byte(at)? == b':').then_some(())?;
-            at = self.value(at + 1, depth + 1)?;
-            match self.byte(at)? {
+            (self.byte(offset + 1)? == b'"').then_some(())?;
+            offset = string_end(self.text, offset + 1)?.0;
+            (self.byte(offset)? == b':').then_some(())?;
+            offset = self.value(offset + 1, depth + 1)?;
+            match self.byte(offset)? {
                 b',' => len += 1,
                 b'}' => break,
                 _ => return None,
             }
         }
 
-        self.objects[slot] = Extent { start: start as u32, end: at as u32 + 1, next: self.objects.len() as u32, len };
-        Some(at + 1)
+        self.objects[slot] =
+            Extent { start: start as u32, end: offset as u32 + 1, next: self.objects.len() as u32, len };
+        Some(offset + 1)
     }
 
-    fn array(&mut self, mut at: usize, depth: usize) -> Option<usize> {
+    fn array(&mut self, mut offset: usize, depth: usize) -> Option<usize> {
         loop {
-            at = self.value(at + 1, depth + 1)?;
-            match self.byte(at)? {
+            offset = self.value(offset + 1, depth + 1)?;
+            match self.byte(offset)? {
                 b',' => {}
-                b']' => return Some(at + 1),
+                b']' => return Some(offset + 1),
                 _ => return None,
             }
         }
@@ -143,23 +144,23 @@ pub(crate) fn plain_len(bytes: &[u8]) -> usize {
 #[inline]
 fn string_end(text: &str, start: usize) -> Option<(usize, bool)> {
     let bytes = text.as_bytes();
-    let mut at = start + 1;
+    let mut offset = start + 1;
     let mut is_escaped = false;
     let mut has_code_points = false;
 
     loop {
-        at += plain_len(&bytes[at..]);
-        match (bytes.get(at)?, bytes.get(at + 1)) {
+        offset += plain_len(&bytes[offset..]);
+        match (bytes.get(offset)?, bytes.get(offset + 1)) {
             (b'"', _) => break,
             (b'\\', Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't')) => {}
             (b'\\', Some(b'u')) => has_code_points = true,
             _ => return None,
         }
         is_escaped = true;
-        at += 2;
+        offset += 2;
     }
 
-    (!has_code_points || unescape(&text[start..=at]).is_some()).then_some((at + 1, is_escaped))
+    (!has_code_points || unescape(&text[start..=offset]).is_some()).then_some((offset + 1, is_escaped))
 }
 
 fn unescape(quoted: &str) -> Option<String> {
@@ -167,10 +168,10 @@ fn unescape(quoted: &str) -> Option<String> {
 }
 
 /// A number and the offset after it.
-fn number(text: &str, at: usize) -> Option<(Number, usize)> {
-    let len = text[at..].bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'));
-    let end = at + len.count();
-    Some((text[at..end].parse().ok()?, end))
+fn number(text: &str, offset: usize) -> Option<(Number, usize)> {
+    let len = text[offset..].bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'));
+    let end = offset + len.count();
+    Some((text[offset..end].parse().ok()?, end))
 }
 
 pub(crate) enum Token<'d> {
@@ -189,7 +190,7 @@ pub(crate) enum Token<'d> {
 /// A cursor in a document.
 pub(crate) struct Tokens<'d> {
     document: &'d Document,
-    at: usize,
+    offset: usize,
     /// The first object that begins at or after the cursor.
     object: u32,
 }
@@ -198,28 +199,28 @@ impl<'d> Tokens<'d> {
     pub fn read(&mut self) -> Token<'d> {
         const SCANNED: &str = "the document was validated";
         let text = &*self.document.text;
-        let at = self.at + usize::from(matches!(text.as_bytes()[self.at], b',' | b':'));
+        let offset = self.offset + usize::from(matches!(text.as_bytes()[self.offset], b',' | b':'));
 
-        let (token, end) = match text.as_bytes()[at] {
-            b'"' => match string_end(text, at).expect(SCANNED) {
-                (end, false) => (Token::Text(text[at + 1..end - 1].into()), end),
-                (end, true) => (Token::Text(unescape(&text[at..end]).expect(SCANNED).into()), end),
+        let (token, end) = match text.as_bytes()[offset] {
+            b'"' => match string_end(text, offset).expect(SCANNED) {
+                (end, false) => (Token::Text(text[offset + 1..end - 1].into()), end),
+                (end, true) => (Token::Text(unescape(&text[offset..end]).expect(SCANNED).into()), end),
             },
-            b'{' if text.as_bytes()[at + 1] == b'}' => (Token::EmptyObject, at + 2),
+            b'{' if text.as_bytes()[offset + 1] == b'}' => (Token::EmptyObject, offset + 2),
             b'{' => {
                 let Extent { end, next, .. } = self.document.objects[self.object as usize];
                 let object = std::mem::replace(&mut self.object, next);
                 (Token::Object(object), end as usize)
             }
-            b'[' => (Token::Array, at + 1),
-            b']' | b'}' => (Token::End, at + 1),
-            b't' => (Token::Bool(true), at + 4),
-            b'f' => (Token::Bool(false), at + 5),
-            b'n' => (Token::Null, at + 4),
-            _ => number(text, at).map(|(number, end)| (Token::Number(number), end)).expect(SCANNED),
+            b'[' => (Token::Array, offset + 1),
+            b']' | b'}' => (Token::End, offset + 1),
+            b't' => (Token::Bool(true), offset + 4),
+            b'f' => (Token::Bool(false), offset + 5),
+            b'n' => (Token::Null, offset + 4),
+            _ => number(text, offset).map(|(number, end)| (Token::Number(number), end)).expect(SCANNED),
         };
 
-        self.at = end;
+        self.offset = end;
         token
     }
 }

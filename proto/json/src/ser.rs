@@ -47,7 +47,7 @@ fn in_variant(variant: Option<&str>, value: Value) -> Value {
     }
 }
 
-fn wide(number: Option<Number>) -> Result<Value> {
+fn checked_number(number: Option<Number>) -> Result<Value> {
     number.map(Value::Number).ok_or_else(|| Error::custom("the number does not fit in 64 bits"))
 }
 
@@ -67,11 +67,11 @@ impl Serializer for Builder {
     scalars!(serialize_bool: bool, serialize_str: &str, serialize_bytes: &[u8]);
 
     fn serialize_i128(self, number: i128) -> Result<Value> {
-        wide(Number::from_i128(number))
+        checked_number(Number::from_i128(number))
     }
 
     fn serialize_u128(self, number: u128) -> Result<Value> {
-        wide(Number::from_u128(number))
+        checked_number(Number::from_u128(number))
     }
 
     fn serialize_f32(self, number: f32) -> Result<Value> {

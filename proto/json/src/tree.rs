@@ -165,8 +165,8 @@ impl Map {
     }
 
     pub fn get_mut(&mut self, key: &(impl AsRef<str> + ?Sized)) -> Option<&mut Value> {
-        let at = self.position(key.as_ref())?;
-        Some(&mut self.members_mut().list_mut()[at].1)
+        let position = self.position(key.as_ref())?;
+        Some(&mut self.members_mut().list_mut()[position].1)
     }
 
     /// Replaces a member in place, or appends it.
@@ -189,14 +189,14 @@ impl Map {
 
     /// Removes a member in constant time. The last member takes its place.
     pub fn remove(&mut self, key: &(impl AsRef<str> + ?Sized)) -> Option<Value> {
-        let at = self.position(key.as_ref())?;
-        Some(self.members_mut().swap_remove(at))
+        let position = self.position(key.as_ref())?;
+        Some(self.members_mut().swap_remove(position))
     }
 
     /// Removes a member and keeps the order of the others.
     pub fn shift_remove(&mut self, key: &(impl AsRef<str> + ?Sized)) -> Option<Value> {
-        let at = self.position(key.as_ref())?;
-        Some(self.members_mut().shift_remove(at))
+        let position = self.position(key.as_ref())?;
+        Some(self.members_mut().shift_remove(position))
     }
 
     pub fn retain(&mut self, keep: impl FnMut(&String, &mut Value) -> bool) {
@@ -254,10 +254,11 @@ impl<'m, K: AsRef<str> + Into<String>> Entry<'m, K> {
         self.or_insert_with(|| value)
     }
 
-    pub fn or_insert_with(self, make: impl FnOnce() -> Value) -> &'m mut Value {
+    pub fn or_insert_with(self, default: impl FnOnce() -> Value) -> &'m mut Value {
         let members = self.map.members_mut();
-        let at = members.position(self.key.as_ref()).unwrap_or_else(|| members.push(Name::new(self.key), make()));
-        &mut members.list_mut()[at].1
+        let position =
+            members.position(self.key.as_ref()).unwrap_or_else(|| members.push(Name::new(self.key), default()));
+        &mut members.list_mut()[position].1
     }
 }
 
