@@ -17,10 +17,8 @@ pub fn to_v2(object: &mut Value) {
     let target = take(object, "spec", "targetCPUUtilizationPercentage");
     let current = take(object, "status", "currentCPUUtilizationPercentage");
 
-    let mut metrics: Vec<Value> = read(object, METRICS)
-        .as_array()
-        .map(|metrics| metrics.iter().map(|metric| source(metric, true)).collect())
-        .unwrap_or_default();
+    let annotated = list(Some(read_annotation(object, METRICS)));
+    let mut metrics: Vec<Value> = annotated.iter().map(|metric| to_v2_metric(metric, true)).collect();
     if let Some(percent) = target {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
@@ -31,10 +29,8 @@ pub fn to_v2(object: &mut Value) {
     }
     set(object, "spec", "metrics", metrics.into());
 
-    let mut current_metrics: Vec<Value> = read(object, CURRENT)
-        .as_array()
-        .map(|metrics| metrics.iter().map(|metric| source(metric, false)).collect())
-        .unwrap_or_default();
+    let annotated = list(Some(read_annotation(object, CURRENT)));
+    let mut current_metrics: Vec<Value> = annotated.iter().map(|metric| to_v2_metric(metric, false)).collect();
     if let Some(percent) = current {
         current_metrics.insert(
             0,
@@ -50,8 +46,8 @@ pub fn to_v2(object: &mut Value) {
         );
     }
 
-    let conditions = read(object, CONDITIONS);
-    let behavior = read(object, BEHAVIOR);
+    let conditions = read_annotation(object, CONDITIONS);
+    let behavior = read_annotation(object, BEHAVIOR);
     if conditions.is_array() {
         set(object, "status", "conditions", conditions);
     }
@@ -66,19 +62,19 @@ pub fn to_v2(object: &mut Value) {
 
 /// The `v1` form of a `v2` object.
 pub fn to_v1(object: &mut Value) {
-    let wanted = list(take(object, "spec", "metrics"));
-    let (cpu, others) = split_cpu(wanted, "target");
+    let metrics = list(take(object, "spec", "metrics"));
+    let (cpu, others) = split_cpu(metrics, "target");
     if let Some(percent) = cpu {
         set(object, "spec", "targetCPUUtilizationPercentage", percent);
     }
-    store_annotation(object, METRICS, others.iter().map(|metric| flat(metric, true)).collect());
+    store_annotation(object, METRICS, others.iter().map(|metric| to_annotation_metric(metric, true)).collect());
 
-    let seen = list(take(object, "status", "currentMetrics"));
-    let (cpu, others) = split_cpu(seen, "current");
+    let current_metrics = list(take(object, "status", "currentMetrics"));
+    let (cpu, others) = split_cpu(current_metrics, "current");
     if let Some(percent) = cpu {
         set(object, "status", "currentCPUUtilizationPercentage", percent);
     }
-    store_annotation(object, CURRENT, others.iter().map(|metric| flat(metric, false)).collect());
+    store_annotation(object, CURRENT, others.iter().map(|metric| to_annotation_metric(metric, false)).collect());
 
     let conditions = list(take(object, "status", "conditions"));
     store_annotation(object, CONDITIONS, conditions);
@@ -87,13 +83,13 @@ pub fn to_v1(object: &mut Value) {
     }
 }
 
-/// Splits the CPU utilization from the other metrics. `part` is `target` or `current`.
-fn split_cpu(metrics: Vec<Value>, part: &str) -> (Option<Value>, Vec<Value>) {
+/// Splits the CPU utilization from the other metrics. `value_field` is `target` or `current`.
+fn split_cpu(metrics: Vec<Value>, value_field: &str) -> (Option<Value>, Vec<Value>) {
     let mut cpu = None;
     let mut others = Vec::new();
     for metric in metrics {
         let percent =
-            metric.pointer(&format!("/resource/{part}/averageUtilization")).filter(|percent| !percent.is_null());
+            metric.pointer(&format!("/resource/{value_field}/averageUtilization")).filter(|percent| !percent.is_null());
         let is_cpu = metric["type"] == "Resource" && metric.pointer("/resource/name").is_some_and(|name| name == "cpu");
         match percent {
             Some(percent) if is_cpu && cpu.is_none() => cpu = Some(percent.clone()),
@@ -111,13 +107,13 @@ fn field_of(metric: &Value) -> String {
 }
 
 /// The value field names of a target or current value, in v2 and in the annotation.
-fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
-    let average = match (field, wanted) {
+fn value_field_names(field: &str, is_target: bool) -> [(&'static str, &'static str); 3] {
+    let average = match (field, is_target) {
         ("object", _) => "averageValue",
         (_, true) => "targetAverageValue",
         (_, false) => "currentAverageValue",
     };
-    if wanted {
+    if is_target {
         [("averageUtilization", "targetAverageUtilization"), ("averageValue", average), ("value", "targetValue")]
     } else {
         [("averageUtilization", "currentAverageUtilization"), ("averageValue", average), ("value", "currentValue")]
@@ -125,41 +121,41 @@ fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
 }
 
 /// Converts a v2 metric to the flat annotation form.
-fn flat(metric: &Value, is_target: bool) -> Value {
+fn to_annotation_metric(metric: &Value, is_target: bool) -> Value {
     let field = field_of(metric);
-    let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
+    let Some(Value::Object(mut fields)) = metric.get(&field).cloned() else { return metric.clone() };
 
-    let mut values = inner.remove(if is_target { "target" } else { "current" }).unwrap_or_default();
-    for (v2_name, flat_name) in names(&field, is_target) {
+    let mut values = fields.remove(if is_target { "target" } else { "current" }).unwrap_or_default();
+    for (v2_name, flat_name) in value_field_names(&field, is_target) {
         if let Some(value) = values.get_mut(v2_name).map(Value::take).filter(|value| !value.is_null()) {
-            inner.insert(flat_name.into(), value);
+            fields.insert(flat_name.into(), value);
         }
     }
 
-    if let Some(mut identifier) = inner.remove("metric") {
-        inner.insert("metricName".into(), identifier["name"].take());
+    if let Some(mut identifier) = fields.remove("metric") {
+        fields.insert("metricName".into(), identifier["name"].take());
         if let Some(selector) = identifier.get_mut("selector").map(Value::take).filter(|selector| !selector.is_null()) {
-            inner.insert(if field == "external" { "metricSelector" } else { "selector" }.into(), selector);
+            fields.insert(if field == "external" { "metricSelector" } else { "selector" }.into(), selector);
         }
     }
-    if let Some(described) = inner.remove("describedObject") {
-        inner.insert("target".into(), described);
+    if let Some(described) = fields.remove("describedObject") {
+        fields.insert("target".into(), described);
     }
 
-    json!({"type": metric["type"], field: inner})
+    json!({"type": metric["type"], field: fields})
 }
 
 /// Converts an annotation metric to v2.
-fn source(metric: &Value, is_target: bool) -> Value {
+fn to_v2_metric(metric: &Value, is_target: bool) -> Value {
     let field = field_of(metric);
-    let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
-    if let Some(described) = inner.remove("target") {
-        inner.insert("describedObject".into(), described);
+    let Some(Value::Object(mut fields)) = metric.get(&field).cloned() else { return metric.clone() };
+    if let Some(described) = fields.remove("target") {
+        fields.insert("describedObject".into(), described);
     }
 
     let mut values = Map::new();
-    for (v2_name, flat_name) in names(&field, is_target) {
-        if let Some(value) = inner.remove(flat_name) {
+    for (v2_name, flat_name) in value_field_names(&field, is_target) {
+        if let Some(value) = fields.remove(flat_name) {
             values.insert(v2_name.into(), value);
         }
     }
@@ -172,16 +168,16 @@ fn source(metric: &Value, is_target: bool) -> Value {
         values.insert("type".into(), kind.into());
     }
 
-    if let Some(name) = inner.remove("metricName") {
+    if let Some(name) = fields.remove("metricName") {
         let mut identifier = json!({"name": name});
-        if let Some(selector) = inner.remove("selector").or_else(|| inner.remove("metricSelector")) {
+        if let Some(selector) = fields.remove("selector").or_else(|| fields.remove("metricSelector")) {
             identifier["selector"] = selector;
         }
-        inner.insert("metric".into(), identifier);
+        fields.insert("metric".into(), identifier);
     }
 
-    inner.insert(if is_target { "target" } else { "current" }.into(), values.into());
-    json!({"type": metric["type"], field: inner})
+    fields.insert(if is_target { "target" } else { "current" }.into(), values.into());
+    json!({"type": metric["type"], field: fields})
 }
 
 fn list(value: Option<Value>) -> Vec<Value> {
@@ -191,20 +187,20 @@ fn list(value: Option<Value>) -> Vec<Value> {
     }
 }
 
-fn take(object: &mut Value, part: &str, field: &str) -> Option<Value> {
-    object.get_mut(part)?.as_object_mut()?.shift_remove(field)
+fn take(object: &mut Value, section: &str, field: &str) -> Option<Value> {
+    object.get_mut(section)?.as_object_mut()?.shift_remove(field)
 }
 
-fn set(object: &mut Value, part: &str, field: &str, value: Value) {
+fn set(object: &mut Value, section: &str, field: &str, value: Value) {
     if let Some(map) = object.as_object_mut()
-        && let Some(part) = map.entry(part).or_insert_with(|| json!({})).as_object_mut()
+        && let Some(section) = map.entry(section).or_insert_with(|| json!({})).as_object_mut()
     {
-        part.insert(field.into(), value);
+        section.insert(field.into(), value);
     }
 }
 
 /// Parses an annotation as JSON. Null if it is missing or invalid.
-fn read(object: &Value, name: &str) -> Value {
+fn read_annotation(object: &Value, name: &str) -> Value {
     meta::annotation(object, name).and_then(|text| skiff_json::from_str(text).ok()).unwrap_or_default()
 }
 

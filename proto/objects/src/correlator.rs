@@ -65,8 +65,8 @@ impl Group {
         self.last_ms = now_ms;
 
         if !self.messages[..self.length].contains(&message) {
-            let Some(free) = self.messages.get_mut(self.length) else { return false };
-            *free = message;
+            let Some(slot) = self.messages.get_mut(self.length) else { return false };
+            *slot = message;
             self.length += 1;
         }
         true
@@ -102,17 +102,17 @@ pub struct Correlator {
 impl Correlator {
     /// Returns the event to write, or `None` if the object is rate-limited. `now_ms` is milliseconds since the epoch.
     pub fn take(&mut self, key: EventKey, mut message: String, now_ms: u64) -> Option<Correlated> {
-        cut(&mut message, MESSAGE_BYTES_MAX);
+        truncate_text(&mut message, MESSAGE_BYTES_MAX);
         let group = self.hasher.hash_one(&key);
-        let text = self.hasher.hash_one(&message);
+        let message_hash = self.hasher.hash_one(&message);
 
-        let is_distinct = self.groups.entry(group).or_default().admit(text, now_ms);
+        let is_distinct = self.groups.entry(group).or_default().admit(message_hash, now_ms);
         if !is_distinct {
             message.insert_str(0, "(combined from similar events): ");
-            cut(&mut message, MESSAGE_BYTES_MAX);
+            truncate_text(&mut message, MESSAGE_BYTES_MAX);
         }
 
-        let series = self.hasher.hash_one((group, is_distinct.then_some(text)));
+        let series = self.hasher.hash_one((group, is_distinct.then_some(message_hash)));
         let series = self.series.entry(series).or_insert_with(|| {
             self.sequence = self.sequence.wrapping_add(1);
             Series { sequence: self.sequence, count: 0, first_ms: now_ms, last_ms: now_ms }
@@ -122,12 +122,12 @@ impl Correlator {
 
         let name = format!("{}.{:x}{:04x}", key.name, series.first_ms, series.sequence);
         let correlated = Correlated { name, message, count: series.count, first_ms: series.first_ms };
-        let passes = self.passes(&key.uid, now_ms);
+        let is_allowed = self.take_token(&key.uid, now_ms);
         self.evict();
-        passes.then_some(correlated)
+        is_allowed.then_some(correlated)
     }
 
-    fn passes(&mut self, uid: &str, now_ms: u64) -> bool {
+    fn take_token(&mut self, uid: &str, now_ms: u64) -> bool {
         let full_ms = BURST * REFILL_MS;
         let bucket =
             self.buckets.entry(self.hasher.hash_one(uid)).or_insert(Bucket { level_ms: full_ms, last_ms: now_ms });
@@ -136,11 +136,11 @@ impl Correlator {
         bucket.level_ms = bucket.level_ms.saturating_add(gained_ms).min(full_ms);
         bucket.last_ms = now_ms;
 
-        let passes = bucket.level_ms >= REFILL_MS;
-        if passes {
+        let has_token = bucket.level_ms >= REFILL_MS;
+        if has_token {
             bucket.level_ms -= REFILL_MS;
         }
-        passes
+        has_token
     }
 
     fn evict(&mut self) {
@@ -155,14 +155,14 @@ fn trim<V>(table: &mut HashMap<Fingerprint, V>, last_ms: impl Fn(&V) -> u64) {
     if table.len() <= TRACKED_MAX {
         return;
     }
-    let mut ages: Vec<u64> = table.values().map(&last_ms).collect();
-    ages.sort_unstable();
-    let bound = ages.get(TRACKED_MAX / 8).copied().unwrap_or_default();
-    table.retain(|_, value| last_ms(value) > bound);
+    let mut timestamps: Vec<u64> = table.values().map(&last_ms).collect();
+    timestamps.sort_unstable();
+    let cutoff = timestamps.get(TRACKED_MAX / 8).copied().unwrap_or_default();
+    table.retain(|_, value| last_ms(value) > cutoff);
 }
 
 /// Truncates a string at a character boundary.
-fn cut(text: &mut String, bytes_max: usize) {
+fn truncate_text(text: &mut String, bytes_max: usize) {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -230,7 +230,7 @@ mod tests {
         }
         assert!(events.series.len() <= TRACKED_MAX && events.buckets.len() <= TRACKED_MAX);
         let mut text = "ä".repeat(3);
-        cut(&mut text, 3);
+        truncate_text(&mut text, 3);
         assert_eq!(text, "ä");
     }
 }

@@ -64,32 +64,32 @@ impl Schedule {
     /// # Errors
     /// The syntax error, in the API's wording.
     pub fn read(text: &str) -> Result<Schedule, InvalidSchedule> {
-        let form = match text.strip_prefix('@') {
+        let expression = match text.strip_prefix('@') {
             None => text,
             Some("yearly" | "annually") => "0 0 1 1 *",
             Some("monthly") => "0 0 1 * *",
             Some("weekly") => "0 0 * * 0",
             Some("daily" | "midnight") => "0 0 * * *",
             Some("hourly") => "0 * * * *",
-            Some(word) => {
-                let Some(pause) = word.strip_prefix("every ") else {
+            Some(descriptor) => {
+                let Some(interval) = descriptor.strip_prefix("every ") else {
                     return Err(format!("unrecognized descriptor: {text}").into());
                 };
-                let period = every(pause).ok_or_else(|| format!("failed to parse duration {text}"))?;
+                let period = parse_interval(interval).ok_or_else(|| format!("failed to parse duration {text}"))?;
                 return Ok(Schedule::Every(period));
             }
         };
 
-        let fields: Vec<&str> = form.split_whitespace().collect();
+        let fields: Vec<&str> = expression.split_whitespace().collect();
         if fields.len() != FIELDS.len() {
             return Err(format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")).into());
         }
 
         let mut sets = [0; FIELDS.len()];
         let mut is_any = [false; FIELDS.len()];
-        for ((field, form), (set, is_wildcard)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
+        for ((field, bounds), (set, is_wildcard)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
             for part in field.split(',') {
-                let (bits, is_star) = read_part(part, form)?;
+                let (bits, is_star) = read_part(part, bounds)?;
                 *set |= bits;
                 *is_wildcard |= is_star;
             }
@@ -103,9 +103,9 @@ impl Schedule {
     /// The first time after `last`. `None` if there is none within the search limit, as for February 30.
     pub fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
-            Schedule::Every(pause) => {
+            Schedule::Every(interval) => {
                 let truncated = Timestamp::from_second(last.as_second()).ok()?;
-                truncated.checked_add(*pause).ok()
+                truncated.checked_add(*interval).ok()
             }
             Schedule::Times(times) => times.next(last, zone),
         }
@@ -113,38 +113,38 @@ impl Schedule {
 
     /// The last time after `from` and up to `until`.
     pub fn last(&self, from: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        if let Schedule::Every(pause) = self {
+        if let Schedule::Every(interval) = self {
             let first = self.next(from, zone).filter(|first| *first <= until)?;
-            let periods = until.duration_since(first).as_secs() / pause.as_secs().max(1);
-            return first.checked_add(SignedDuration::from_secs(periods * pause.as_secs())).ok();
+            let periods = until.duration_since(first).as_secs() / interval.as_secs().max(1);
+            return first.checked_add(SignedDuration::from_secs(periods * interval.as_secs())).ok();
         }
 
         // Search backwards with a doubling window, then step forward to the last match.
         let mut window = SignedDuration::from_mins(1);
         loop {
             let start = until.checked_sub(window).unwrap_or(from).max(from);
-            let mut found = self.next(start, zone).filter(|next| *next <= until);
-            if found.is_none() && start > from {
+            let mut latest = self.next(start, zone).filter(|next| *next <= until);
+            if latest.is_none() && start > from {
                 window = window.saturating_mul(2);
                 continue;
             }
-            while let Some(next) = found.and_then(|found| self.next(found, zone)).filter(|next| *next <= until) {
-                found = Some(next);
+            while let Some(next) = latest.and_then(|latest| self.next(latest, zone)).filter(|next| *next <= until) {
+                latest = Some(next);
             }
-            return found;
+            return latest;
         }
     }
 }
 
 /// Parses a duration such as `1h30m`, truncated to seconds and at least one second.
-fn every(text: &str) -> Option<SignedDuration> {
+fn parse_interval(text: &str) -> Option<SignedDuration> {
     let mut total_seconds = 0_f64;
     let mut rest = text.trim();
     while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|character: char| character.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
+        let number_len = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
+        let (number, remainder) = rest.split_at(number_len);
+        let unit = remainder.find(|character: char| character.is_ascii_digit()).unwrap_or(remainder.len());
+        let (unit, remainder) = remainder.split_at(unit);
         let seconds = match unit {
             "h" => 3600.0,
             "m" => 60.0,
@@ -155,7 +155,7 @@ fn every(text: &str) -> Option<SignedDuration> {
             _ => return None,
         };
         total_seconds += number.parse::<f64>().ok()? * seconds;
-        rest = after;
+        rest = remainder;
     }
 
     (!text.trim().is_empty()).then(|| SignedDuration::from_secs((total_seconds as i64).max(1)))
@@ -164,8 +164,8 @@ fn every(text: &str) -> Option<SignedDuration> {
 /// The values that part of a field allows, and whether it is a wildcard.
 fn read_part(part: &str, Field { low, high, names }: Field) -> Result<(u64, bool), String> {
     let number = |text: &str| -> Result<i64, String> {
-        if let Some(at) = names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
-            return Ok(at as i64 + low);
+        if let Some(index) = names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
+            return Ok(index as i64 + low);
         }
         text.parse()
             .map_err(|_| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
@@ -210,10 +210,14 @@ impl Times {
         set & (1 << value) != 0
     }
 
-    fn is_day(&self, at: DateTime) -> bool {
-        let by_month = Self::has_bit(self.days, at.day());
-        let by_week = Self::has_bit(self.weekdays, at.weekday().to_sunday_zero_offset());
-        if self.is_any_day || self.is_any_weekday { by_month && by_week } else { by_month || by_week }
+    fn is_day(&self, time: DateTime) -> bool {
+        let matches_day = Self::has_bit(self.days, time.day());
+        let matches_weekday = Self::has_bit(self.weekdays, time.weekday().to_sunday_zero_offset());
+        if self.is_any_day || self.is_any_weekday {
+            matches_day && matches_weekday
+        } else {
+            matches_day || matches_weekday
+        }
     }
 
     fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
@@ -221,48 +225,49 @@ impl Times {
         let from = zone.to_datetime(last).with().second(0).subsec_nanosecond(0).build().ok()?;
 
         // In a repeated hour, use the second occurrence once the first has passed.
-        let first = |at| {
-            let ambiguous = zone.to_ambiguous_timestamp(at);
+        let next_occurrence = |time| {
+            let ambiguous = zone.to_ambiguous_timestamp(time);
             ambiguous.earlier().ok().filter(|first| *first > last).or_else(|| ambiguous.later().ok())
         };
-        let found = self.search(from.checked_add(1.minute()).ok()?, last, first, zone);
+        let candidate = self.search(from.checked_add(1.minute()).ok()?, last, next_occurrence, zone);
 
         // A schedule for all hours also fires during a repeated hour.
-        let change = zone.following(last).next().map(|change| change.timestamp()).filter(|_| self.hours == HOURS);
-        match change.filter(|change| found.is_some_and(|found| *change <= found)) {
+        let transition =
+            zone.following(last).next().map(|transition| transition.timestamp()).filter(|_| self.hours == HOURS);
+        match transition.filter(|transition| candidate.is_some_and(|candidate| *transition <= candidate)) {
             Some(repeated) => {
-                let second = |at| zone.to_ambiguous_timestamp(at).later().ok();
-                self.search(zone.to_datetime(repeated), last, second, zone)
+                let second_occurrence = |time| zone.to_ambiguous_timestamp(time).later().ok();
+                self.search(zone.to_datetime(repeated), last, second_occurrence, zone)
             }
-            None => found,
+            None => candidate,
         }
     }
 
     /// Searches in wall-clock time, field by field from the month down, and checks that each result exists in the zone.
     fn search(
         &self,
-        mut at: DateTime,
+        mut time: DateTime,
         last: Timestamp,
-        timestamp: impl Fn(DateTime) -> Option<Timestamp>,
+        to_timestamp: impl Fn(DateTime) -> Option<Timestamp>,
         zone: &TimeZone,
     ) -> Option<Timestamp> {
-        let end = at.year().saturating_add(YEARS_MAX);
-        while at.year() <= end {
-            if !Self::has_bit(self.months, at.month()) {
-                at = at.date().first_of_month().checked_add(1.month()).ok()?.at(0, 0, 0, 0);
-            } else if !self.is_day(at) {
-                at = at.date().checked_add(1.day()).ok()?.at(0, 0, 0, 0);
-            } else if !Self::has_bit(self.hours, at.hour()) {
-                at = at.with().minute(0).build().ok()?.checked_add(1.hour()).ok()?;
-            } else if !Self::has_bit(self.minutes, at.minute()) {
-                at = at.checked_add(1.minute()).ok()?;
+        let last_year = time.year().saturating_add(YEARS_MAX);
+        while time.year() <= last_year {
+            if !Self::has_bit(self.months, time.month()) {
+                time = time.date().first_of_month().checked_add(1.month()).ok()?.at(0, 0, 0, 0);
+            } else if !self.is_day(time) {
+                time = time.date().checked_add(1.day()).ok()?.at(0, 0, 0, 0);
+            } else if !Self::has_bit(self.hours, time.hour()) {
+                time = time.with().minute(0).build().ok()?.checked_add(1.hour()).ok()?;
+            } else if !Self::has_bit(self.minutes, time.minute()) {
+                time = time.checked_add(1.minute()).ok()?;
             } else {
-                let found = timestamp(at)?;
+                let candidate = to_timestamp(time)?;
                 // A time skipped by a DST change does not round-trip.
-                if zone.to_datetime(found) == at && found > last {
-                    return Some(found);
+                if zone.to_datetime(candidate) == time && candidate > last {
+                    return Some(candidate);
                 }
-                at = at.checked_add(1.minute()).ok()?;
+                time = time.checked_add(1.minute()).ok()?;
             }
         }
         None

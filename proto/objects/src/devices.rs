@@ -23,11 +23,11 @@ pub fn allocated_devices(allocation: &Value) -> impl Iterator<Item = DeviceId> {
 }
 
 /// Whether the `nodeSelector` of an allocation, slice or device matches a node. A missing selector matches all.
-pub fn matches_node(holder: &Value, node: &str, labels: &Labels) -> bool {
-    let means = |selector: NodeSelector| {
+pub fn matches_node(parent: &Value, node: &str, labels: &Labels) -> bool {
+    let selects_node = |selector: NodeSelector| {
         selector.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(node, labels))
     };
-    holder["nodeSelector"].is_null() || NodeSelector::deserialize(&holder["nodeSelector"]).is_ok_and(means)
+    parent["nodeSelector"].is_null() || NodeSelector::deserialize(&parent["nodeSelector"]).is_ok_and(selects_node)
 }
 
 /// The consumers that a claim is reserved for.

@@ -60,8 +60,8 @@ pub fn class() -> Value {
 
 /// The class that an Ingress specifies.
 pub fn class_of(ingress: &Ingress) -> Option<&str> {
-    let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    named.or_else(|| ingress.metadata.annotations.as_ref()?.get(OLD_CLASS).map(String::as_str))
+    let class_name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    class_name.or_else(|| ingress.metadata.annotations.as_ref()?.get(OLD_CLASS).map(String::as_str))
 }
 
 /// The Secrets, in its namespace, that hold an Ingress's certificates.
@@ -81,9 +81,9 @@ pub fn is_open(node: &Node) -> bool {
 
 /// The node's Ingress ports. A node without any receives no certificates.
 pub fn ports(node: &Node) -> Vec<u16> {
-    let serves = is_open(node) && !has_label(node, WITHHELD);
+    let is_eligible = is_open(node) && !has_label(node, WITHHELD);
     let annotation =
-        node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PORTS)).filter(|_| serves);
+        node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PORTS)).filter(|_| is_eligible);
     annotation.into_iter().flat_map(|text| text.split(',')).filter_map(|port| port.trim().parse().ok()).collect()
 }
 
@@ -95,7 +95,8 @@ pub fn node_serves(node: &[u8]) -> bool {
 /// The class of an Ingress if it uses this Secret, otherwise `None`.
 pub fn class_with_secret(ingress: &[u8], secret: &str) -> Option<String> {
     let ingress = Ingress::decode_exact(ingress).ok()?;
-    secrets(&ingress).any(|name| name == secret).then(|| class_of(&ingress).map(str::to_owned))?
+    let uses_secret = secrets(&ingress).any(|name| name == secret);
+    class_of(&ingress).filter(|_| uses_secret).map(str::to_owned)
 }
 
 /// Whether a class is served by the nodes.

@@ -13,8 +13,8 @@ pub type PodReferences = BTreeSet<(&'static str, String)>;
 /// All objects that a pod references. Missing or malformed fields are ignored.
 pub fn of_pod(pod: &Value) -> PodReferences {
     let mut references = PodReferences::new();
-    let mut add = |resource: &'static str, at: &Value, path: &[&str]| {
-        let name = meta::str_at(at, path);
+    let mut add = |resource: &'static str, parent: &Value, path: &[&str]| {
+        let name = meta::str_at(parent, path);
         if !name.is_empty() {
             references.insert((resource, name.to_string()));
         }
@@ -55,9 +55,9 @@ pub fn of_pod(pod: &Value) -> PodReferences {
 
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
-            for from in meta::list_at(container, &["envFrom"]) {
-                add("configmaps", from, &["configMapRef", "name"]);
-                add("secrets", from, &["secretRef", "name"]);
+            for source in meta::list_at(container, &["envFrom"]) {
+                add("configmaps", source, &["configMapRef", "name"]);
+                add("secrets", source, &["secretRef", "name"]);
             }
             for env in meta::list_at(container, &["env"]) {
                 add("configmaps", env, &["valueFrom", "configMapKeyRef", "name"]);

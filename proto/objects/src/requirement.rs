@@ -44,7 +44,7 @@ impl Requirement {
         Requirement { key: key.to_owned(), test }
     }
 
-    fn holds(&self, value: Option<&str>) -> bool {
+    fn matches_value(&self, value: Option<&str>) -> bool {
         let is_listed = |values: &[String]| value.is_some_and(|value| values.iter().any(|listed| listed == value));
         let number = || value.and_then(|value| value.parse::<i64>().ok());
         match &self.test {
@@ -92,7 +92,7 @@ impl Selector {
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|requirement| requirement.holds(labels.get(&requirement.key).map(String::as_str)))
+        self.0.iter().all(|requirement| requirement.matches_value(labels.get(&requirement.key).map(String::as_str)))
     }
 
     /// The label pairs that every match must have, for index lookups.
@@ -128,11 +128,14 @@ impl NodeTerm {
     pub fn matches(&self, name: &str, labels: &Labels) -> bool {
         let has_requirements = !self.labels.is_empty() || !self.name.is_empty();
         has_requirements
-            && self.labels.iter().all(|requirement| requirement.holds(labels.get(&requirement.key).map(String::as_str)))
+            && self
+                .labels
+                .iter()
+                .all(|requirement| requirement.matches_value(labels.get(&requirement.key).map(String::as_str)))
             && self
                 .name
                 .iter()
-                .all(|requirement| requirement.holds((requirement.key == "metadata.name").then_some(name)))
+                .all(|requirement| requirement.matches_value((requirement.key == "metadata.name").then_some(name)))
     }
 
     /// The only names that can match, if the term lists them, as DaemonSet pods do.
@@ -154,7 +157,7 @@ mod tests {
         let check = |operator: &str, values: Value, have: Option<&str>, expect: bool| {
             let values: Vec<String> = skiff_json::from_value(values.clone()).unwrap();
             let r = Requirement::new("k", operator, Some(&values));
-            assert_eq!(r.holds(have), expect, "{have:?} {operator} {values:?}");
+            assert_eq!(r.matches_value(have), expect, "{have:?} {operator} {values:?}");
         };
         check("In", json!(["a", "b"]), Some("b"), true);
         check("In", json!(["a", "b"]), None, false);

@@ -11,7 +11,7 @@ use skiff_types::meta::names;
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
     /// The selector of an absent `LabelSelector` object: matches no object.
-    nothing: bool,
+    matches_nothing: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ impl LabelSelector {
     }
 
     pub fn nothing() -> Self {
-        LabelSelector { nothing: true, ..Self::default() }
+        LabelSelector { matches_nothing: true, ..Self::default() }
     }
 
     /// Parses the query form.
@@ -54,7 +54,7 @@ impl LabelSelector {
         let mut requirements =
             parsed.map_err(|error| SelectorError(format!("unable to parse requirement: {error}")))?;
         requirements.sort();
-        Ok(LabelSelector { requirements, nothing: false })
+        Ok(LabelSelector { requirements, matches_nothing: false })
     }
 
     /// Reads a `LabelSelector` object: null or absent selects nothing, `{}` everything.
@@ -87,7 +87,7 @@ impl LabelSelector {
         }
 
         requirements.sort();
-        Ok(LabelSelector { requirements, nothing: false })
+        Ok(LabelSelector { requirements, matches_nothing: false })
     }
 
     /// Reads a plain label map, as used by Services and ReplicationControllers.
@@ -97,11 +97,11 @@ impl LabelSelector {
             operator: Operator::Equals,
             values: vec![value.as_str().unwrap_or_default().to_string()],
         };
-        LabelSelector { requirements: map.iter().map(requirement).collect(), nothing: false }
+        LabelSelector { requirements: map.iter().map(requirement).collect(), matches_nothing: false }
     }
 
     pub fn is_everything(&self) -> bool {
-        !self.nothing && self.requirements.is_empty()
+        !self.matches_nothing && self.requirements.is_empty()
     }
 
     pub fn matches(&self, labels: Option<&Map>) -> bool {
@@ -110,7 +110,8 @@ impl LabelSelector {
 
     /// Like [`matches`](Self::matches), with a lookup function for the labels.
     pub fn matches_with<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
-        !self.nothing && self.requirements.iter().all(|requirement| requirement.holds(lookup(&requirement.key)))
+        !self.matches_nothing
+            && self.requirements.iter().all(|requirement| requirement.matches_value(lookup(&requirement.key)))
     }
 
     /// `key=value` pairs that every match must have, for indices.
@@ -123,7 +124,7 @@ impl LabelSelector {
 }
 
 impl Requirement {
-    fn holds(&self, value: Option<&str>) -> bool {
+    fn matches_value(&self, value: Option<&str>) -> bool {
         let is_listed = |value: &str| self.values.iter().any(|listed| listed == value);
         match self.operator {
             Operator::In | Operator::Equals => value.is_some_and(is_listed),
@@ -132,12 +133,12 @@ impl Requirement {
             Operator::DoesNotExist => value.is_none(),
             Operator::GreaterThan | Operator::LessThan => {
                 let number = |text: &str| text.parse::<i64>().ok();
-                let (Some(have), Some(want)) =
+                let (Some(actual), Some(bound)) =
                     (value.and_then(number), self.values.first().and_then(|value| number(value)))
                 else {
                     return false;
                 };
-                if self.operator == Operator::GreaterThan { have > want } else { have < want }
+                if self.operator == Operator::GreaterThan { actual > bound } else { actual < bound }
             }
         }
     }
@@ -187,42 +188,42 @@ impl Token {
 
 struct Parser {
     tokens: Vec<Token>,
-    at: usize,
+    position: usize,
 }
 
 impl Parser {
     fn new(text: &str) -> Self {
-        Parser { tokens: scan(text), at: 0 }
+        Parser { tokens: scan(text), position: 0 }
     }
 
     fn peek(&self) -> &Token {
-        self.tokens.get(self.at).unwrap_or(&Token::End)
+        self.tokens.get(self.position).unwrap_or(&Token::End)
     }
 
     fn next(&mut self) -> Token {
         let token = self.peek().clone();
-        self.at += 1;
+        self.position += 1;
         token
     }
 
     fn eat(&mut self, symbol: &'static str) -> bool {
         let is_found = *self.peek() == Token::Symbol(symbol);
-        self.at += usize::from(is_found);
+        self.position += usize::from(is_found);
         is_found
     }
 
     fn requirements(&mut self) -> Result<Vec<Requirement>, String> {
-        let mut found = Vec::new();
+        let mut requirements = Vec::new();
         loop {
             match self.peek() {
-                Token::Word(_) | Token::Symbol("!") => found.push(self.requirement()?),
-                Token::End => return Ok(found),
+                Token::Word(_) | Token::Symbol("!") => requirements.push(self.requirement()?),
+                Token::End => return Ok(requirements),
                 other => {
                     return Err(format!("found '{}', expected: !, identifier, or 'end of string'", other.text()));
                 }
             }
             match self.next() {
-                Token::End => return Ok(found),
+                Token::End => return Ok(requirements),
                 Token::Symbol(",") => {
                     if !matches!(self.peek(), Token::Word(_) | Token::Symbol("!")) {
                         let text = self.peek().text();
@@ -237,18 +238,18 @@ impl Parser {
     }
 
     fn requirement(&mut self) -> Result<Requirement, String> {
-        let absent = self.eat("!");
+        let is_negated = self.eat("!");
         let key = match self.next() {
             Token::Word(word) => word,
             other => return Err(format!("found '{}', expected: identifier", other.text())),
         };
         let problems = names::qualified_name(&key);
         if !problems.is_empty() {
-            let text = format!("key: Invalid value: {}: {}", go_quote(&key), problems.join("; "));
-            return Err(text);
+            let message = format!("key: Invalid value: {}: {}", go_quote(&key), problems.join("; "));
+            return Err(message);
         }
 
-        if absent {
+        if is_negated {
             return Ok(Requirement { key, operator: Operator::DoesNotExist, values: Vec::new() });
         }
         if matches!(self.peek(), Token::End | Token::Symbol(",")) {
@@ -263,8 +264,8 @@ impl Parser {
             Token::Symbol(">") => Operator::GreaterThan,
             Token::Symbol("<") => Operator::LessThan,
             other => {
-                let text = format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", other.text());
-                return Err(text);
+                let message = format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", other.text());
+                return Err(message);
             }
         };
 
@@ -276,17 +277,18 @@ impl Parser {
         values.dedup();
 
         if matches!(operator, Operator::GreaterThan | Operator::LessThan) && values[0].parse::<i64>().is_err() {
-            let text = format!(
+            let message = format!(
                 "values[0]: Invalid value: {}: for 'Gt', 'Lt' operators, the value must be an integer",
                 go_quote(&values[0])
             );
-            return Err(text);
+            return Err(message);
         }
         for (i, value) in values.iter().enumerate() {
             let problems = names::label_value(value);
             if !problems.is_empty() {
-                let text = format!("values[{i}][{key}]: Invalid value: {}: {}", go_quote(value), problems.join("; "));
-                return Err(text);
+                let message =
+                    format!("values[{i}][{key}]: Invalid value: {}: {}", go_quote(value), problems.join("; "));
+                return Err(message);
             }
         }
 

@@ -52,15 +52,15 @@ impl ClusterUsage {
     /// Replaces a node's report.
     pub fn record(&mut self, node: &str, report: NodeReport) {
         let report = Arc::new(report);
-        if let Some(before) = self.nodes.insert(node.to_owned(), report.clone()) {
-            for pod in &before.pods {
-                if self.pods.get(&pod.key).is_some_and(|(source, _)| Arc::ptr_eq(source, &before)) {
+        if let Some(previous) = self.nodes.insert(node.to_owned(), report.clone()) {
+            for pod in &previous.pods {
+                if self.pods.get(&pod.key).is_some_and(|(source, _)| Arc::ptr_eq(source, &previous)) {
                     self.pods.remove(&pod.key);
                 }
             }
         }
-        for (at, pod) in report.pods.iter().enumerate() {
-            self.pods.insert(pod.key.clone(), (report.clone(), at));
+        for (index, pod) in report.pods.iter().enumerate() {
+            self.pods.insert(pod.key.clone(), (report.clone(), index));
         }
     }
 
@@ -71,12 +71,12 @@ impl ClusterUsage {
 
     /// The result of a query, or `None` if it has not run yet.
     pub fn query_result(&self, query: &HpaQuery) -> Option<Result<&QueryResponse, &str>> {
-        self.query_results.get(query).map(|report| report.response.as_ref().map_err(String::as_str))
+        self.query_results.get(query).map(|result| result.response.as_ref().map_err(String::as_str))
     }
 
     /// Whether a query has run, optionally after a given time.
     pub fn has_query_result(&self, query: &HpaQuery, after: Option<Timestamp>) -> bool {
-        self.query_results.get(query).is_some_and(|report| after.is_none_or(|after| report.at > after))
+        self.query_results.get(query).is_some_and(|result| after.is_none_or(|after| result.at > after))
     }
 
     /// A node's usage, or `None` without a recent report.
@@ -86,8 +86,8 @@ impl ClusterUsage {
 
     /// A pod's usage and the report that contains it. `None` without a recent report for this UID.
     pub fn pod(&self, key: &Key, uid: &str, now: Timestamp) -> Option<(&NodeReport, &PodReport)> {
-        let (report, at) = self.pods.get(key)?;
-        let pod = report.pods.get(*at).filter(|pod| pod.uid == uid)?;
+        let (report, index) = self.pods.get(key)?;
+        let pod = report.pods.get(*index).filter(|pod| pod.uid == uid)?;
         (now.duration_since(report.at) < MAX_AGE).then_some((report, pod))
     }
 }
@@ -104,9 +104,9 @@ fn metrics_object(object: &Value, report: &NodeReport) -> Value {
             metadata[field] = value.clone();
         }
     }
-    let at = format_time(report.at);
-    metadata["creationTimestamp"] = json!(at);
-    json!({"metadata": metadata, "timestamp": at, "window": format!("{:.3}s", report.window.as_secs_f64())})
+    let timestamp = format_time(report.at);
+    metadata["creationTimestamp"] = json!(timestamp);
+    json!({"metadata": metadata, "timestamp": timestamp, "window": format!("{:.3}s", report.window.as_secs_f64())})
 }
 
 /// A NodeMetrics of `metrics.k8s.io/v1beta1`, or `None` without a recent report.
@@ -120,9 +120,12 @@ pub fn node_metrics(node: &Value, usage: &ClusterUsage, now: Timestamp) -> Optio
 /// A PodMetrics of `metrics.k8s.io/v1beta1`, or `None` without a recent report.
 pub fn pod_metrics(pod: &Value, usage: &ClusterUsage, now: Timestamp) -> Option<Value> {
     let key = Key::new(meta::namespace(pod), meta::name(pod));
-    let (report, used) = usage.pod(&key, meta::uid(pod), now)?;
+    let (report, pod_report) = usage.pod(&key, meta::uid(pod), now)?;
     let mut object = metrics_object(pod, report);
-    let containers = used.containers.iter().map(|(name, used)| json!({"name": name, "usage": amounts(*used)}));
+    let containers = pod_report
+        .containers
+        .iter()
+        .map(|(name, container_usage)| json!({"name": name, "usage": amounts(*container_usage)}));
     object["containers"] = containers.collect();
     Some(object)
 }

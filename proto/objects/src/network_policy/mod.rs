@@ -90,14 +90,14 @@ fn read_peers(namespace: &str, rule: &Value, field: &str) -> Option<Vec<Peer>> {
 }
 
 fn read_peer(namespace: &str, peer: &Value) -> Option<Peer> {
-    let part = |field: &str| peer.get(field).filter(|value| value.is_object());
-    if let Some(block) = part("ipBlock") {
+    let object_at = |field: &str| peer.get(field).filter(|value| value.is_object());
+    if let Some(block) = object_at("ipBlock") {
         let except = meta::list_at(block, &["except"]).iter().filter_map(Value::as_str).map(str::to_owned);
         return Some(Peer::Block { cidr: meta::str_at(block, &["cidr"]).to_owned(), except: except.collect() });
     }
 
-    let namespaces = part("namespaceSelector").map(selector);
-    let pods = part("podSelector").map(selector);
+    let namespaces = object_at("namespaceSelector").map(selector);
+    let pods = object_at("podSelector").map(selector);
     if namespaces.is_none() && pods.is_none() {
         return None;
     }

@@ -68,22 +68,22 @@ impl Rule {
     }
 
     pub(super) fn destinations(&self) -> Vec<Selection> {
-        let by_name = self.ports.iter().flatten().filter_map(|port| match &port.number {
+        let named_ports = self.ports.iter().flatten().filter_map(|port| match &port.number {
             Number::Named(name) => Some((port.protocol.as_str(), name.as_str())),
             _ => None,
         });
 
         let any_peer = [None];
-        let mut sources = self.sources();
-        for (protocol, name) in by_name {
+        let mut selections = self.sources();
+        for (protocol, name) in named_ports {
             match &self.peers {
-                None => sources.extend(any_peer.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
+                None => selections.extend(any_peer.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
                 Some(peers) => {
-                    sources.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
+                    selections.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
                 }
             }
         }
-        sources
+        selections
     }
 }
 

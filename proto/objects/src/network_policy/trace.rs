@@ -54,14 +54,14 @@ pub fn verdict<'p>(
     to: &TraceEndpoint,
     target: &Target,
 ) -> Verdict {
-    let (subject, other) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
+    let (subject, remote) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
     let Some(pod) = &subject.pod else { return Verdict::Open };
 
     let mut isolating = Vec::new();
     for (name, policy) in policies.into_iter().filter(|(_, policy)| policy.selects(&pod.labels)) {
         let rules = if direction == Direction::Ingress { &policy.ingress } else { &policy.egress };
         let Some(rules) = rules else { continue };
-        if let Some(rule) = rules.iter().position(|rule| allows(rule, other, to, target)) {
+        if let Some(rule) = rules.iter().position(|rule| allows(rule, remote, to, target)) {
             return Verdict::Allowed(name.to_owned(), rule);
         }
         isolating.push(name.to_owned());
@@ -69,21 +69,21 @@ pub fn verdict<'p>(
     if isolating.is_empty() { Verdict::Open } else { Verdict::Denied(isolating) }
 }
 
-fn allows(rule: &Rule, other: &TraceEndpoint, to: &TraceEndpoint, target: &Target) -> bool {
+fn allows(rule: &Rule, remote: &TraceEndpoint, to: &TraceEndpoint, target: &Target) -> bool {
     let is_peer = |peer: &Peer| match peer {
-        Peer::Pods(pods) => other.pod.as_ref().is_some_and(|pod| {
+        Peer::Pods(pods) => remote.pod.as_ref().is_some_and(|pod| {
             pods.matches_namespace(&pod.namespace, &pod.namespace_labels) && matches(&pods.pods, &pod.labels)
         }),
-        Peer::Block { cidr, except } => other.ip.is_some_and(|ip| {
-            let holds = |block: &String| is_within(ip, block);
-            holds(cidr) && !except.iter().any(holds)
+        Peer::Block { cidr, except } => remote.ip.is_some_and(|ip| {
+            let contains_ip = |block: &String| is_within(ip, block);
+            contains_ip(cidr) && !except.iter().any(contains_ip)
         }),
     };
     rule.peers.as_ref().is_none_or(|peers| peers.iter().any(is_peer))
-        && rule.ports.as_ref().is_none_or(|ports| ports.iter().any(|port| is_port(port, to, target)))
+        && rule.ports.as_ref().is_none_or(|ports| ports.iter().any(|port| matches_port(port, to, target)))
 }
 
-fn is_port(port: &Port, to: &TraceEndpoint, target: &Target) -> bool {
+fn matches_port(port: &Port, to: &TraceEndpoint, target: &Target) -> bool {
     let is_target_port = |name: &String| {
         let mut ports = to.pod.iter().flat_map(|pod| &pod.ports);
         ports.any(|(protocol, port_name, number)| {
