@@ -15,25 +15,26 @@ pub const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";
 #[derive(Debug, Default)]
 pub struct ClaimTimes<'a> {
     created: i64,
-    later: BTreeMap<&'a str, i64>,
+    added_at: BTreeMap<&'a str, i64>,
 }
 
 impl<'a> ClaimTimes<'a> {
     /// `annotation` is the value of [`CLAIMED_AT`]. It can only make a claim younger, so forging it gains nothing.
     pub fn new(created: i64, annotation: Option<&'a str>) -> ClaimTimes<'a> {
-        let entry = |text: &'a str| text.rsplit_once('=').and_then(|(name, at)| Some((name, at.parse().ok()?)));
-        ClaimTimes { created, later: annotation.unwrap_or_default().split(',').filter_map(entry).collect() }
+        let entry =
+            |text: &'a str| text.rsplit_once('=').and_then(|(name, claimed_at)| Some((name, claimed_at.parse().ok()?)));
+        ClaimTimes { created, added_at: annotation.unwrap_or_default().split(',').filter_map(entry).collect() }
     }
 
     pub fn since(&self, name: &str) -> i64 {
-        self.later.get(name).map_or(self.created, |at| self.created.max(*at))
+        self.added_at.get(name).map_or(self.created, |claimed_at| self.created.max(*claimed_at))
     }
 
     /// The value of [`CLAIMED_AT`] for these claims; None if none is younger than the object.
     pub fn annotation<'n>(&self, claims: impl IntoIterator<Item = (&'n str, i64)>) -> Option<String> {
-        let later = claims.into_iter().filter(|(_, at)| *at > self.created);
-        Some(later.map(|(name, at)| format!("{name}={at}")).collect::<Vec<_>>().join(","))
-            .filter(|joined| !joined.is_empty())
+        let newer_claims = claims.into_iter().filter(|(_, claimed_at)| *claimed_at > self.created);
+        let entries: Vec<_> = newer_claims.map(|(name, claimed_at)| format!("{name}={claimed_at}")).collect();
+        (!entries.is_empty()).then(|| entries.join(","))
     }
 }
 
@@ -44,7 +45,7 @@ pub fn listener_claim(host: &str, port: u64, protocol: &str) -> String {
 
 /// The wildcards that cover a host or a narrower wildcard, nearest first.
 pub fn wildcards_over(host: &str) -> impl Iterator<Item = String> {
-    let suffixes = host.match_indices('.').map(move |(at, _)| format!("*{}", &host[at..]));
+    let suffixes = host.match_indices('.').map(move |(offset, _)| format!("*{}", &host[offset..]));
     suffixes.filter(move |wildcard| wildcard != host)
 }
 

@@ -93,7 +93,7 @@ impl Pattern {
         self.regex_for(input).is_some_and(|regex| regex.is_match(input))
     }
 
-    /// The place of each capture group, which is empty if it does not match.
+    /// The byte range of each capture group, which is empty if the group does not match.
     pub fn groups(&self, input: &[u8]) -> Vec<Range<usize>> {
         let Some(groups) = self.regex_for(input).and_then(|regex| regex.captures(input)) else { return Vec::new() };
         groups.iter().map(|group| group.map_or(0..0, |group| group.range())).collect()
@@ -106,11 +106,11 @@ impl Pattern {
             return 1 + prefix.len() / 8;
         }
 
-        let compiling = if self.compiled.get().is_none() { steps * COMPILE_BYTES } else { 0 };
-        compiling + steps + steps.saturating_sub(prefix.len()) * (input.len() - prefix.len())
+        let compile_steps = if self.compiled.get().is_none() { steps * COMPILE_BYTES } else { 0 };
+        compile_steps + steps + steps.saturating_sub(prefix.len()) * (input.len() - prefix.len())
     }
 
-    /// The same for [`Pattern::groups`], where each step copies the places of the groups.
+    /// The same for [`Pattern::groups`], where each step copies the offsets of the groups.
     pub fn group_steps(&self, input: &[u8]) -> usize {
         self.match_steps(input).saturating_mul(1 + self.shape.groups / 8)
     }
@@ -143,9 +143,9 @@ fn anchor(text: &str) -> String {
 }
 
 fn parse(text: &str) -> Result<Hir, String> {
-    let read = ParserBuilder::new().unicode(false).utf8(false).build().parse(text);
+    let parsed = ParserBuilder::new().unicode(false).utf8(false).build().parse(text);
     // The earlier lines only quote the pattern with a caret.
-    read.map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").into())
+    parsed.map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").into())
 }
 
 /// Appends the literal beginning of `part`, and returns whether that is all of it.

@@ -22,8 +22,8 @@ impl Report {
     /// The report's clauses, to be joined with `; `.
     pub fn clauses(&self) -> impl Iterator<Item = String> {
         let ports: Vec<_> = self.ports.iter().map(Socket::to_string).collect();
-        let first = |secrets: &[String]| secrets.iter().take(UNUSABLE_MAX).cloned().collect();
-        let lists = [(PORTS, ports), (UNUSABLE, first(&self.unusable)), (PASSWORDS, first(&self.passwords))];
+        let truncated = |secrets: &[String]| secrets.iter().take(UNUSABLE_MAX).cloned().collect();
+        let lists = [(PORTS, ports), (UNUSABLE, truncated(&self.unusable)), (PASSWORDS, truncated(&self.passwords))];
         lists
             .into_iter()
             .filter(|(_, list)| !list.is_empty())

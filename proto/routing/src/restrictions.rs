@@ -109,7 +109,9 @@ const HARMLESS: [&str; 9] = [
 /// Whether an annotation is addressed to a known Ingress controller.
 pub(crate) fn is_of_controller(key: &str) -> bool {
     let (prefix, _) = key.split_once('/').unwrap_or_default();
-    CONTROLLERS.iter().any(|domain| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.')))
+    CONTROLLERS.iter().any(|domain| {
+        prefix.strip_suffix(domain).is_some_and(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
+    })
 }
 
 /// Whether an annotation is a configuration snippet in which no directive can restrict access.
@@ -155,16 +157,16 @@ pub struct Restriction<'a> {
 impl<'a> Restriction<'a> {
     pub fn find(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Restriction<'a>> {
         let restriction = |(annotation, value)| Some(Restriction { scope: scope(annotation, value)?, annotation });
-        annotations.into_iter().filter_map(restriction).min_by_key(|found| std::cmp::Reverse(found.scope))
+        annotations.into_iter().filter_map(restriction).min_by_key(|candidate| std::cmp::Reverse(candidate.scope))
     }
 }
 
 impl std::fmt::Display for Restriction<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let closed = if self.scope == Scope::Hosts { "hosts" } else { "paths" };
+        let denied = if self.scope == Scope::Hosts { "hosts" } else { "paths" };
         write!(
             f,
-            "annotation {} can restrict access and Skiff does not enforce it, so requests for this Ingress's {closed} get 403; remove the annotation to serve them unrestricted, or set an ingressClassName whose controller enforces it",
+            "annotation {} can restrict access and Skiff does not enforce it, so requests for this Ingress's {denied} get 403; remove the annotation to serve them unrestricted, or set an ingressClassName whose controller enforces it",
             self.annotation
         )
     }

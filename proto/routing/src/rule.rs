@@ -117,15 +117,16 @@ impl Cors {
     /// if it is invalid.
     pub fn origin(text: &str) -> Option<(&str, String, u16)> {
         let (scheme, rest) = text.split_once("://")?;
-        let (_, usual) = [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme)?;
+        let (_, default_port) =
+            [("http", 80), ("https", 443)].into_iter().find(|(supported, _)| *supported == scheme)?;
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) => (host, port.parse().ok()?),
-            None => (rest, usual),
+            None => (rest, default_port),
         };
-        let named = host.strip_prefix("*.").unwrap_or(host);
-        let is_name =
-            !named.is_empty() && named.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        (is_name || host == "*").then(|| (scheme, host.to_ascii_lowercase(), port))
+        let domain = host.strip_prefix("*.").unwrap_or(host);
+        let is_hostname =
+            !domain.is_empty() && domain.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        (is_hostname || host == "*").then(|| (scheme, host.to_ascii_lowercase(), port))
     }
 }
 

@@ -22,8 +22,8 @@ pub fn endpoints_per_port(ports: usize) -> usize {
 }
 
 /// Whether a list of addresses or source ranges is within the limit for this many ports.
-pub fn fits(ports: usize, list: usize) -> bool {
-    ports.saturating_mul(list) <= EXTERNAL_ENTRIES_MAX
+pub fn fits(ports: usize, list_len: usize) -> bool {
+    ports.saturating_mul(list_len) <= EXTERNAL_ENTRIES_MAX
 }
 
 /// Returns an error message with advice if a Service's spec exceeds a limit.

@@ -29,7 +29,7 @@ impl FromStr for Socket {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Socket, ParseIntError> {
-        let of_udp = text.strip_suffix("/UDP");
-        Ok(Socket { port: of_udp.unwrap_or(text).parse()?, is_udp: of_udp.is_some() })
+        let udp_port = text.strip_suffix("/UDP");
+        Ok(Socket { port: udp_port.unwrap_or(text).parse()?, is_udp: udp_port.is_some() })
     }
 }

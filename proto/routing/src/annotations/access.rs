@@ -59,8 +59,8 @@ pub struct Limits {
 }
 
 fn range(text: &str) -> Parsed<Cidr> {
-    let found = text.parse::<IpAddr>().ok().map(Cidr::host).or_else(|| Cidr::lenient(text));
-    found.ok_or_else(|| format!("{} is not an address or a CIDR", quoted(text)))
+    let cidr = text.parse::<IpAddr>().ok().map(Cidr::host).or_else(|| Cidr::lenient(text));
+    cidr.ok_or_else(|| format!("{} is not an address or a CIDR", quoted(text)))
 }
 
 impl Access {
@@ -84,7 +84,7 @@ impl Access {
 impl BasicAuth {
     fn read(reader: &mut Reader<'_>, namespace: &str) -> Option<BasicAuth> {
         reader.get("auth-type", one_of(&["basic"]))?;
-        let own_secret = |text: &str| match text.split_once('/') {
+        let parse_secret = |text: &str| match text.split_once('/') {
             Some((secret_namespace, _)) if secret_namespace != namespace => {
                 Err("the Secret must be in the namespace of the Ingress".into())
             }
@@ -93,7 +93,7 @@ impl BasicAuth {
 
         let is_map = reader.get("auth-secret-type", one_of(&["auth-file", "auth-map"])) == Some(1);
         let realm = reader.get("auth-realm", |text| Ok(text.replace(char::is_control, " "))).unwrap_or_default();
-        let secret = reader.get("auth-secret", own_secret);
+        let secret = reader.get("auth-secret", parse_secret);
 
         if secret.is_none() {
             reader.deny(&format!("{NGINX}auth-type"), "set auth-secret to the Secret with the passwords");
@@ -115,10 +115,10 @@ impl ExternalAuth {
             if query.unwrap_or_default().split('&').any(|pair| pair.split('=').next() == Some(&parameter)) {
                 return Template::location(text);
             }
-            let mark = if query.is_some() { '&' } else { '?' };
-            Template::location(&format!("{text}{mark}{parameter}=$scheme://$http_host$escaped_request_uri"))
+            let separator = if query.is_some() { '&' } else { '?' };
+            Template::location(&format!("{text}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
         };
-        let header = |text: &str| match text.to_ascii_lowercase().as_str() {
+        let parse_header = |text: &str| match text.to_ascii_lowercase().as_str() {
             "host" | "content-length" | "transfer-encoding" | "connection" | "upgrade" | "te" => {
                 Err(format!("the header {text} belongs to the proxy"))
             }
@@ -130,7 +130,7 @@ impl ExternalAuth {
             url,
             method: reader.get("auth-method", token).unwrap_or_else(|| "GET".into()),
             sign_in: reader.get("auth-signin", sign_in),
-            response_headers: reader.get("auth-response-headers", list(header)).unwrap_or_default(),
+            response_headers: reader.get("auth-response-headers", list(parse_header)).unwrap_or_default(),
             request_redirect: request_redirect.unwrap_or_else(|| Template(vec![Piece::RequestUri])),
             always_set_cookie: reader.get("auth-always-set-cookie", boolean) == Some(true),
         })
@@ -151,11 +151,12 @@ impl AuthUrl {
             None => (authority, if is_tls { 443 } else { 80 }),
         };
 
-        let is_own = matches!(Template::parse(host)?.0[..], [Piece::Host | Piece::HostAndPort]);
-        let is_name =
+        let is_request_host = matches!(Template::parse(host)?.0[..], [Piece::Host | Piece::HostAndPort]);
+        let is_hostname =
             !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._[:]".contains(&byte));
-        let is_valid = (is_own || is_name) && (is_tls || scheme == "http" || (is_own && scheme == "$scheme"));
-        let host = (!is_own).then(|| host.trim_end_matches('.').to_ascii_lowercase());
+        let is_valid = (is_request_host || is_hostname)
+            && (is_tls || scheme == "http" || (is_request_host && scheme == "$scheme"));
+        let host = (!is_request_host).then(|| host.trim_end_matches('.').to_ascii_lowercase());
         is_valid.then_some(AuthUrl { is_tls, host, port, path }).ok_or_else(invalid)
     }
 

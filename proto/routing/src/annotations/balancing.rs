@@ -67,12 +67,12 @@ impl Retries {
 impl Canary {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Canary> {
         reader.get("canary", boolean).filter(|is_canary| *is_canary)?;
-        let anywhere = |text: &str| Pattern::new(text).and_then(|_| Pattern::new(&format!(".*(?:{text}).*")));
+        let unanchored = |text: &str| Pattern::new(text).and_then(|_| Pattern::new(&format!(".*(?:{text}).*")));
         Some(Canary {
             header: reader.get("canary-by-header", token),
             header_value: reader.get("canary-by-header-value", |text| Ok(text.to_owned())),
             header_pattern: reader
-                .get("canary-by-header-pattern", |text| anywhere(text).map_err(|reason| reason.to_string())),
+                .get("canary-by-header-pattern", |text| unanchored(text).map_err(|reason| reason.to_string())),
             cookie: reader.get("canary-by-cookie", token),
             weight: reader.get("canary-weight", number).unwrap_or(0),
             weight_total: reader.get("canary-weight-total", number).filter(|total| *total > 0).unwrap_or(100),
@@ -99,7 +99,9 @@ impl Affinity {
         let attributes = [
             max_age.or(expires).map(|seconds| format!("; Max-Age={seconds}")),
             reader.get("session-cookie-domain", attribute).map(|domain| format!("; Domain={domain}")),
-            reader.get("session-cookie-samesite", one_of(SAME_SITE)).map(|at| format!("; SameSite={}", SAME_SITE[at])),
+            reader
+                .get("session-cookie-samesite", one_of(SAME_SITE))
+                .map(|index| format!("; SameSite={}", SAME_SITE[index])),
         ];
 
         Some(Affinity {

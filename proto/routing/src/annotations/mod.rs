@@ -85,10 +85,10 @@ impl Settings {
         let target =
             reader.key(&format!("{NGINX}rewrite-target"), |text| Ok((text.to_owned(), Template::parse(text)?)));
         match target.clone() {
-            Some((text, to)) if template::is_url(&text) => {
-                behavior.redirect.get_or_insert((302, to));
+            Some((text, destination)) if template::is_url(&text) => {
+                behavior.redirect.get_or_insert((302, destination));
             }
-            other => behavior.rewrite = other.map(|(_, to)| to),
+            other => behavior.rewrite = other.map(|(_, destination)| destination),
         }
 
         let app_root = |text: &str| {
@@ -133,8 +133,8 @@ impl Settings {
     /// The regular expression of a path, if the annotations make it one. It ignores case, and matches the beginning of
     /// a request's path unless the type is `Exact`. The error is a message for the user.
     pub fn pattern(&self, path: &str, path_type: &str) -> Option<Result<Pattern, String>> {
-        let rest = if path_type == "Exact" { "" } else { ".*" };
-        let pattern = || Pattern::new(path).and_then(|_| Pattern::new(&format!("(?is)(?:{path}){rest}")));
+        let suffix = if path_type == "Exact" { "" } else { ".*" };
+        let pattern = || Pattern::new(path).and_then(|_| Pattern::new(&format!("(?is)(?:{path}){suffix}")));
         let invalid =
             |reason| format!("path {} is not served: its regular expression is unsupported: {reason}", quoted(path));
         (self.use_regex || self.rewrites(path)).then(|| pattern().map_err(invalid))
@@ -170,8 +170,8 @@ impl Behavior {
         };
         let redirect =
             [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, default_code)| {
-                let to = reader.get(name, Template::location)?;
-                Some((reader.get(&format!("{name}-code"), code).unwrap_or(default_code), to))
+                let location = reader.get(name, Template::location)?;
+                Some((reader.get(&format!("{name}-code"), code).unwrap_or(default_code), location))
             });
 
         let headers = [("host", "upstream-vhost"), ("x-forwarded-prefix", "x-forwarded-prefix")].into_iter();
@@ -214,7 +214,7 @@ fn size(text: &str) -> Parsed<u64> {
 
 /// Skiff's own annotations take precedence. The second name of each pair is an alias from earlier releases.
 fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOptions {
-    let usual = ProxyOptions::default();
+    let defaults = ProxyOptions::default();
     let [timeout, old_timeout] =
         ["response", "answer"].map(|name| reader.key(&format!("{SKIFF}{name}-timeout-seconds"), seconds));
     let [mib, old_mib] =
@@ -222,13 +222,13 @@ fn terms(reader: &mut Reader<'_>, read_timeout: Option<Duration>) -> ProxyOption
     let bytes = reader.get("proxy-body-size", size);
     let to_https = reader.get("ssl-redirect", boolean);
     // One timer covers a stalled upload and the wait for the response.
-    let send_timeout = reader.get("proxy-send-timeout", seconds).unwrap_or_default().max(usual.answer_timeout);
+    let send_timeout = reader.get("proxy-send-timeout", seconds).unwrap_or_default().max(defaults.answer_timeout);
 
     ProxyOptions {
         to_https: reader.key(&format!("{SKIFF}ssl-redirect"), boolean).or(to_https).unwrap_or(true),
         body_bytes_max: mib.or(old_mib).map(|mib| mib.saturating_mul(1 << 20)).or(bytes).unwrap_or(u64::MAX),
         answer_timeout: timeout.or(old_timeout).or(read_timeout).unwrap_or(send_timeout),
-        ..usual
+        ..defaults
     }
 }
 

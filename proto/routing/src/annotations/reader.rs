@@ -76,17 +76,17 @@ impl<'a> Reader<'a> {
     /// The messages for ignored annotations, and the widest denial.
     pub fn finish(mut self) -> (Vec<String>, Option<Denial>) {
         let unread = std::mem::take(&mut self.unread);
-        if let Some(found) = Restriction::find(unread.iter().map(|(key, value)| (*key, *value)))
-            && (self.denial.is_none() || found.scope == Scope::Hosts)
+        if let Some(restriction) = Restriction::find(unread.iter().map(|(key, value)| (*key, *value)))
+            && (self.denial.is_none() || restriction.scope == Scope::Hosts)
         {
-            self.denial = Some(Denial { scope: found.scope, message: found.to_string() });
+            self.denial = Some(Denial { scope: restriction.scope, message: restriction.to_string() });
         }
 
         for (key, _) in unread.into_iter().filter(|(key, value)| restrictions::scope(key, value).is_none()) {
-            let is_of_gke = key.starts_with("networking.gke.io/") || key.starts_with("kubernetes.io/ingress.");
+            let is_gke = key.starts_with("networking.gke.io/") || key.starts_with("kubernetes.io/ingress.");
             if key.starts_with(SKIFF) {
                 self.ignore(key, "Skiff has no such annotation; check its spelling");
-            } else if restrictions::is_of_controller(key) || is_of_gke {
+            } else if restrictions::is_of_controller(key) || is_gke {
                 self.ignore(key, "Skiff does not implement it, or it depends on an annotation that is not set");
             }
         }
@@ -111,8 +111,8 @@ pub fn number(text: &str) -> Parsed<u32> {
 /// The index of the value among `words`, in any case.
 pub fn one_of(words: &'static [&'static str]) -> impl Fn(&str) -> Parsed<usize> {
     move |text| {
-        let found = words.iter().position(|word| word.eq_ignore_ascii_case(text));
-        found.ok_or_else(|| format!("Skiff supports only {}", words.join(", ")))
+        let index = words.iter().position(|word| word.eq_ignore_ascii_case(text));
+        index.ok_or_else(|| format!("Skiff supports only {}", words.join(", ")))
     }
 }
 

@@ -45,16 +45,16 @@ impl Template {
         let mut parts = text.split('$');
         let mut pieces = vec![Piece::Text(parts.next().unwrap_or_default().into())];
         for part in parts {
-            let end = if part.starts_with(|character: char| character.is_ascii_digit()) {
+            let name_len = if part.starts_with(|character: char| character.is_ascii_digit()) {
                 1
             } else {
                 part.find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
                     .unwrap_or(part.len())
             };
             let (name, rest) =
-                part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or(part.split_at(end));
-            let found = variable(name).ok_or_else(|| format!("Skiff has no variable {}", quoted(name)))?;
-            pieces.extend([found, Piece::Text(rest.into())]);
+                part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or(part.split_at(name_len));
+            let piece = variable(name).ok_or_else(|| format!("Skiff has no variable {}", quoted(name)))?;
+            pieces.extend([piece, Piece::Text(rest.into())]);
         }
 
         pieces.retain(|piece| !matches!(piece, Piece::Text(text) if text.is_empty()));
