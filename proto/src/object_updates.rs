@@ -45,12 +45,12 @@ pub struct ObjectUpdate {
     pub complete: bool,
 }
 
-/// The messages that carry these objects: at least one, and exactly one unless `chunked`.
-pub fn messages(revision: u64, objects: &[Arc<Encoded>], complete: bool, chunked: bool) -> Vec<Objects> {
-    let mut batches = vec![Objects { revision, objects: Vec::new(), snapshot: complete, more: false }];
+/// The messages that carry these objects: at least one, and exactly one unless `is_chunked`.
+pub fn messages(revision: u64, objects: &[Arc<Encoded>], is_snapshot: bool, is_chunked: bool) -> Vec<Objects> {
+    let mut batches = vec![Objects { revision, objects: Vec::new(), snapshot: is_snapshot, more: false }];
     let mut size = 0;
     for object in objects {
-        if chunked && size >= CHUNK_BYTES {
+        if is_chunked && size >= CHUNK_BYTES {
             batches.push(batches[0].clone_empty());
             size = 0;
         }
@@ -86,12 +86,12 @@ impl Reassembler {
         for object in message.objects {
             self.objects.push(Object::decode(object)?);
         }
-        let complete = || ObjectUpdate {
-            revision: message.revision,
-            objects: std::mem::take(&mut self.objects),
-            complete: message.snapshot,
-        };
-        Ok((!message.more).then(complete))
+        if message.more {
+            return Ok(None);
+        }
+
+        let objects = std::mem::take(&mut self.objects);
+        Ok(Some(ObjectUpdate { revision: message.revision, objects, complete: message.snapshot }))
     }
 }
 
