@@ -119,8 +119,8 @@ fn number(address: IpAddr) -> u128 {
 }
 
 impl fmt::Display for Cidr {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(out)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
     }
 }
 
@@ -128,13 +128,13 @@ impl FromStr for Cidr {
     type Err = BadCidr;
 
     fn from_str(text: &str) -> Result<Cidr, BadCidr> {
-        let bad = |reason| BadCidr { text: text.to_owned(), reason };
-        let (address, prefix) = text.split_once('/').ok_or_else(|| bad("the /prefix is missing"))?;
-        let address: IpAddr = address.parse().map_err(|_| bad("the address is invalid"))?;
+        let invalid = |reason| BadCidr { text: text.to_owned(), reason };
+        let (address, prefix) = text.split_once('/').ok_or_else(|| invalid("the /prefix is missing"))?;
+        let address: IpAddr = address.parse().map_err(|_| invalid("the address is invalid"))?;
         let network = prefix.parse().ok().and_then(|prefix| IpNet::new(address, prefix).ok());
-        let cidr = Cidr(network.ok_or_else(|| bad("the prefix is not 0 to 32 (128 for IPv6)"))?.trunc());
+        let cidr = Cidr(network.ok_or_else(|| invalid("the prefix is not 0 to 32 (128 for IPv6)"))?.trunc());
         if cidr.base() != address {
-            return Err(bad("bits are set beyond the prefix"));
+            return Err(invalid("bits are set beyond the prefix"));
         }
         Ok(cidr)
     }

@@ -5,32 +5,32 @@
 
 /// Expands `text` with `lookup`.
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
-    let mut out = String::with_capacity(text.len());
+    let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
+    while let Some(dollar) = rest.find('$') {
+        expanded.push_str(&rest[..dollar]);
+        rest = &rest[dollar + 1..];
         if let Some(after) = rest.strip_prefix('$') {
-            out.push('$');
+            expanded.push('$');
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
             match lookup(name) {
-                Some(value) => out.push_str(&value),
+                Some(value) => expanded.push_str(&value),
                 None => {
-                    out.push_str("$(");
-                    out.push_str(name);
-                    out.push(')');
+                    expanded.push_str("$(");
+                    expanded.push_str(name);
+                    expanded.push(')');
                 }
             }
             rest = after;
         } else {
             // Neither a reference nor an escape, so the dollar sign is literal.
-            out.push('$');
+            expanded.push('$');
         }
     }
 
-    out.push_str(rest);
-    out
+    expanded.push_str(rest);
+    expanded
 }
 
 #[cfg(test)]

@@ -106,12 +106,12 @@ pub fn has_one_writer(volume: &PersistentVolume) -> bool {
     let Some(spec) = &volume.spec else { return false };
     let modes = spec.access_modes.as_deref().unwrap_or_default();
     let has_only = |allowed: &[&str]| !modes.is_empty() && modes.iter().all(|mode| allowed.contains(&mode.as_str()));
-    let is_for_one =
+    let is_single_writer =
         has_only(&["ReadWriteOncePod"]) || spec.host_path.is_none() && has_only(&["ReadWriteOnce", "ReadWriteOncePod"]);
     // CSI uses the most permissive mode, so a volume that also allows many readers still has one writer.
     let is_csi_single_writer =
         spec.csi.is_some() && has_only(&["ReadWriteOnce", "ReadOnlyMany"]) && !has_only(&["ReadOnlyMany"]);
-    (is_for_one || is_csi_single_writer) && only_node(volume).is_none()
+    (is_single_writer || is_csi_single_writer) && only_node(volume).is_none()
 }
 
 /// The only node that can reach a volume, or `None` if there are several.
