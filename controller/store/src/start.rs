@@ -68,7 +68,7 @@ impl Store {
             ),
             (None, None) => Arc::new(MemoryDisk::default()),
         };
-        let claim = match &config.dir {
+        let dir_lock = match &config.dir {
             Some(dir) => Some(DirLock::acquire(dir).await?),
             None => None,
         };
@@ -85,22 +85,22 @@ impl Store {
         let shared = Arc::new(initial_state(id, identity.cluster_id, disk, machine, inbox));
         shared.pending.lock().set_runtime(tokio::runtime::Handle::current());
 
-        let is_bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
+        let has_bound_key = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
         let transport = Transport::new(config.tls.clone(), config.peer_addr.clone(), seeds);
         transport.attach(&shared);
         let outbox: Arc<dyn Outbox> = Arc::new(transport.clone());
 
-        driver::start(shared.clone(), replica, log, wakes, outbox, TICK, claim)
+        driver::start(shared.clone(), replica, log, wakes, outbox, TICK, dir_lock)
             .context("starting the store's threads")?;
         let store = Store::from_replica(shared.clone(), transport.clone(), config.limits);
 
         // These are never cancelled: they respond to pending requests when the member stops, and then finish.
-        let draining = Tasks::until(&CancellationToken::new(), store.clone());
-        draining.spawn("store-proposals", move |store| {
+        let draining_tasks = Tasks::until(&CancellationToken::new(), store.clone());
+        draining_tasks.spawn("store-proposals", move |store| {
             transport::deliver_proposals(shared.clone(), transport.clone(), store.stopped())
         });
         if let Some(listener) = config.listener {
-            store.serve_peers(&draining, listener, config.tls)?;
+            store.serve_peers(&draining_tasks, listener, config.tls)?;
         }
 
         let tasks = Tasks::until(store.stop_token(), store.clone());
@@ -109,8 +109,8 @@ impl Store {
         tasks.spawn("store-leases", maintenance::expire_leases);
         tasks.spawn("store-compaction", maintenance::compact_and_enforce_quota);
         tasks.spawn("store-disk", maintenance::transfer_leadership_when_full);
-        tasks.spawn("store-announce", move |store| membership::announce(store, identity.member.clone(), is_bound));
-        if is_bound {
+        tasks.spawn("store-announce", move |store| membership::announce(store, identity.member.clone(), has_bound_key));
+        if has_bound_key {
             tasks.spawn("store-discovery", move |store| discovery::run(store, config.contact_host.clone()));
         }
         Ok(store)
@@ -155,11 +155,11 @@ impl Store {
 
 /// Loads the write-ahead log, Raft's view of it, and the state machine from the newest snapshot.
 fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
-    let (log, found) = Log::open(disk.clone()).context("opening the store's log")?;
-    if found.torn_bytes > 0 {
+    let (log, recovered) = Log::open(disk.clone()).context("opening the store's log")?;
+    if recovered.torn_bytes > 0 {
         tracing::warn!(
             "truncated a torn write of {} bytes at the end of the log (caused by a crash while writing)",
-            found.torn_bytes
+            recovered.torn_bytes
         );
     }
 
@@ -172,9 +172,9 @@ fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
         None => (Machine::new(), Default::default()),
     };
 
-    found.check_no_gap(machine.index).context("opening the store's log")?;
+    recovered.check_no_gap(machine.index).context("opening the store's log")?;
     outgoing::remove_outdated(&**disk, &Default::default())?;
-    Ok((log, RaftLog::new(metadata, found.hard_state, found.entries), machine))
+    Ok((log, RaftLog::new(metadata, recovered.hard_state, recovered.entries), machine))
 }
 
 /// The initial shared state of a member.

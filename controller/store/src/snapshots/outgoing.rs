@@ -15,31 +15,31 @@ use std::io::{self, Read};
 #[derive(Default)]
 pub struct SnapshotSender {
     /// Number of running transfers per file.
-    held: Mutex<BTreeMap<String, usize>>,
+    transfer_counts: Mutex<BTreeMap<String, usize>>,
     /// Cached identity of the last offered file. A file name is never reused for other contents.
     cached: Mutex<Option<SnapshotId>>,
 }
 
 impl SnapshotSender {
     /// The files that must not be removed. None is added while the guard is held.
-    pub fn held(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        self.held.lock()
+    pub fn files_in_transfer(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
+        self.transfer_counts.lock()
     }
 
     /// Protects the snapshot at this index until the matching [`SnapshotSender::release`].
     pub fn hold(&self, index: u64) {
-        *self.held.lock().entry(snapshot::file_name(index)).or_default() += 1;
+        *self.transfer_counts.lock().entry(snapshot::file_name(index)).or_default() += 1;
     }
 
     /// Releases a hold, and removes the file if it is unused and outdated.
     pub fn release(&self, disk: &dyn Disk, index: u64) -> io::Result<()> {
         let name = snapshot::file_name(index);
-        let mut held = self.held.lock();
-        if let Some(count) = held.get_mut(&name) {
+        let mut transfer_counts = self.transfer_counts.lock();
+        if let Some(count) = transfer_counts.get_mut(&name) {
             *count -= 1;
         }
-        held.retain(|_, count| *count > 0);
-        drop(held);
+        transfer_counts.retain(|_, count| *count > 0);
+        drop(transfer_counts);
         remove_outdated(disk, self)
     }
 
@@ -64,26 +64,26 @@ impl SnapshotSender {
 fn identify(disk: &dyn Disk, index: u64, term: u64) -> io::Result<SnapshotId> {
     let mut file = disk.open_read(&snapshot::file_name(index))?;
     let mut buffer = vec![0; 64 << 10];
-    let mut sum = crc32fast::Hasher::new();
+    let mut checksum = crc32fast::Hasher::new();
     let mut size = 0;
 
     loop {
-        let count = file.read(&mut buffer)?;
-        if count == 0 {
-            return Ok(SnapshotId { index, term, size, sum: sum.finalize() });
+        let bytes_read = file.read(&mut buffer)?;
+        if bytes_read == 0 {
+            return Ok(SnapshotId { index, term, size, sum: checksum.finalize() });
         }
-        sum.update(buffer.get(..count).unwrap_or_default());
-        size += count as u64;
+        checksum.update(buffer.get(..bytes_read).unwrap_or_default());
+        size += bytes_read as u64;
     }
 }
 
 /// Removes all snapshots except the newest and those being sent. Large files are truncated before removal, so an open
 /// handle would not protect them.
-pub fn remove_outdated(disk: &dyn Disk, sending: &SnapshotSender) -> io::Result<()> {
-    let held = sending.held();
+pub fn remove_outdated(disk: &dyn Disk, sender: &SnapshotSender) -> io::Result<()> {
+    let files_in_transfer = sender.files_in_transfer();
     let newest = snapshot::newest(disk)?;
     for name in disk.list()? {
-        let is_removable = !held.contains_key(&name) || bug!("snapshot_removed_while_it_is_sent");
+        let is_removable = !files_in_transfer.contains_key(&name) || bug!("snapshot_removed_while_it_is_sent");
         if name.starts_with(snapshot::PREFIX) && Some(&name) != newest.as_ref() && is_removable {
             disk.remove(&name)?;
         }

@@ -26,8 +26,8 @@ const REMOVED_KEYS_MAX: usize = 256;
 /// Records the keys of removed members.
 pub fn remember_removed(removed: &mut Vec<String>, keys: impl Iterator<Item = String>) {
     removed.extend(keys.filter(|key| !key.is_empty()));
-    let too_many = removed.len().saturating_sub(REMOVED_KEYS_MAX);
-    removed.drain(..too_many);
+    let excess = removed.len().saturating_sub(REMOVED_KEYS_MAX);
+    removed.drain(..excess);
 }
 
 /// The replicated key bindings.

@@ -28,8 +28,8 @@ impl Interceptor for MembersOnly {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let Some(tls) = &self.tls else { return Ok(request) };
 
-        let presented = request.peer_certs();
-        let leaf = presented.as_deref().and_then(|chain| chain.first());
+        let peer_certs = request.peer_certs();
+        let leaf = peer_certs.as_deref().and_then(|chain| chain.first());
         let Some(leaf) = leaf.filter(|leaf| has_dns_name(leaf, tls.name())) else {
             return Err(Status::permission_denied(format!(
                 "only members of the store may call this: the certificate does not carry their name, {:?}",

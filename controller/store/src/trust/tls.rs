@@ -50,7 +50,7 @@ struct Inner {
     /// The name that every member's certificate carries (a SAN); never an address.
     name: String,
     server_name: ServerName<'static>,
-    own_keys: bool,
+    has_own_keys: bool,
     current: RwLock<Arc<TlsConfigs>>,
 }
 
@@ -69,7 +69,7 @@ impl PeerTls {
         let server_name = ServerName::try_from(name.to_owned())
             .with_context(|| format!("{name:?}, the name in members' certificates, is not a DNS name"))?;
         let current = RwLock::new(Arc::new(TlsConfigs::new(pem)?));
-        Ok(PeerTls { inner: Arc::new(Inner { name: name.to_owned(), server_name, own_keys: false, current }) })
+        Ok(PeerTls { inner: Arc::new(Inner { name: name.to_owned(), server_name, has_own_keys: false, current }) })
     }
 
     /// Binds each member to a permanent key: another key cannot act as that member, and a removed member's key is
@@ -80,7 +80,7 @@ impl PeerTls {
         let current = current.read().clone();
         let name = name.clone();
         let server_name = server_name.clone();
-        PeerTls { inner: Arc::new(Inner { name, server_name, own_keys: true, current: RwLock::new(current) }) }
+        PeerTls { inner: Arc::new(Inner { name, server_name, has_own_keys: true, current: RwLock::new(current) }) }
     }
 
     /// Replaces the certificates, starting with the next handshake.
@@ -88,8 +88,8 @@ impl PeerTls {
     /// # Errors
     /// As for [`PeerTls::new`]; the current configuration then remains.
     pub fn replace(&self, pem: &PeerPem) -> anyhow::Result<()> {
-        let new = Arc::new(TlsConfigs::new(pem)?);
-        *self.inner.current.write() = new;
+        let configs = Arc::new(TlsConfigs::new(pem)?);
+        *self.inner.current.write() = configs;
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl PeerTls {
 
     /// This member's key hash; `None` if keys do not identify members.
     pub(crate) fn bound_key(&self) -> Option<String> {
-        self.inner.own_keys.then(|| self.current().key_hash.clone())
+        self.inner.has_own_keys.then(|| self.current().key_hash.clone())
     }
 
     /// A connection to a member.
@@ -130,16 +130,16 @@ impl PeerTls {
         &self,
         listener: TcpListener,
     ) -> ReceiverStream<std::io::Result<server::TlsStream<TcpStream>>> {
-        let (accepted, stream) = mpsc::channel(1);
+        let (sender, stream) = mpsc::channel(1);
         let tls = self.clone();
         tokio::spawn(async move {
             let limiter = Limiter::new("TLS handshakes of peers", HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX);
             loop {
                 let next = tokio::select! {
-                    () = accepted.closed() => return,
+                    () = sender.closed() => return,
                     next = listener.accept() => next,
                 };
-                let (tcp, from) = match next {
+                let (tcp, peer_addr) = match next {
                     Ok(next) => next,
                     Err(error) => {
                         tracing::warn!("cannot accept a peer connection, retrying: {error}");
@@ -148,19 +148,21 @@ impl PeerTls {
                     }
                 };
 
-                let Some(handshake) = limiter.try_acquire(source_of(from.ip())) else { continue };
-                let accepted = accepted.clone();
+                let Some(permit) = limiter.try_acquire(source_of(peer_addr.ip())) else { continue };
+                let sender = sender.clone();
                 let acceptor = TlsAcceptor::from(tls.current().server.clone());
                 tokio::spawn(async move {
                     let _ = tcp.set_nodelay(true);
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
-                        Ok(Ok(stream)) => drop(accepted.send(Ok(stream)).await),
+                        Ok(Ok(stream)) => drop(sender.send(Ok(stream)).await),
                         Ok(Err(error)) => {
-                            tracing::info!("rejected a peer connection from {from}: tls accept error: {error}")
+                            tracing::info!("rejected a peer connection from {peer_addr}: tls accept error: {error}")
                         }
-                        Err(_) => tracing::info!("closed a peer connection from {from}: its TLS handshake timed out"),
+                        Err(_) => {
+                            tracing::info!("closed a peer connection from {peer_addr}: its TLS handshake timed out")
+                        }
                     }
-                    drop(handshake);
+                    drop(permit);
                 });
             }
         });

@@ -14,9 +14,9 @@ pub struct Memo(OnceLock<Arc<dyn Any + Send + Sync>>);
 impl Memo {
     /// Returns the cached value, computing it if the slot is empty. If it holds another type, the value is computed on
     /// every call.
-    pub fn get_or_init<T: Any + Send + Sync>(&self, make: impl Fn() -> T) -> Arc<T> {
-        let cached = self.0.get_or_init(|| Arc::new(make()));
-        cached.clone().downcast().unwrap_or_else(|_| Arc::new(make()))
+    pub fn get_or_init<T: Any + Send + Sync>(&self, init: impl Fn() -> T) -> Arc<T> {
+        let cached = self.0.get_or_init(|| Arc::new(init()));
+        cached.clone().downcast().unwrap_or_else(|_| Arc::new(init()))
     }
 }
 
