@@ -194,17 +194,17 @@ impl Workload {
         ordered
     }
 
-    pub(crate) fn add(&mut self, added: Phase) {
-        let is_storage = matches!(added.step, Step::Fence | Step::Attach);
+    pub(crate) fn add(&mut self, new_phase: Phase) {
+        let is_storage = matches!(new_phase.step, Step::Fence | Step::Attach);
         let phases = if is_storage { &mut self.storage_phases } else { &mut self.phases };
 
-        match phases.binary_search_by_key(&added.step, |phase| phase.step) {
-            Err(index) => phases.insert(index, added),
+        match phases.binary_search_by_key(&new_phase.step, |phase| phase.step) {
+            Err(index) => phases.insert(index, new_phase),
             Ok(index) => {
                 let merged = &mut phases[index];
-                merged.from_ms = merged.from_ms.min(added.from_ms);
-                merged.to_ms = merged.to_ms.max(added.to_ms);
-                merged.longest_ms = merged.longest_ms.max(added.longest_ms);
+                merged.from_ms = merged.from_ms.min(new_phase.from_ms);
+                merged.to_ms = merged.to_ms.max(new_phase.to_ms);
+                merged.longest_ms = merged.longest_ms.max(new_phase.longest_ms);
                 merged.count += 1;
             }
         }

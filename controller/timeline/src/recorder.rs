@@ -21,13 +21,20 @@ const RETURNED_MS: i64 = 1000;
 const LINGER_MS: i64 = 10_000;
 const LINGER_MAX_MS: i64 = 5 * 60_000;
 
+/// The maximum number of stored incidents of one type.
+struct Limits {
+    total: usize,
+    /// For one node, namespace or server.
+    per_source: usize,
+}
+
 impl IncidentType {
-    /// The incidents that are stored: in all, and of one node, namespace or server. Types never evict each other.
-    fn limits(self) -> (usize, usize) {
+    /// Each type has its own limits, so types never evict each other.
+    fn limits(self) -> Limits {
         match self {
-            IncidentType::Failover => (100, 20),
-            IncidentType::Rollout => (200, 50),
-            IncidentType::Leader => (50, 50),
+            IncidentType::Failover => Limits { total: 100, per_source: 20 },
+            IncidentType::Rollout => Limits { total: 200, per_source: 50 },
+            IncidentType::Leader => Limits { total: 50, per_source: 50 },
         }
     }
 
@@ -80,10 +87,11 @@ pub struct Recorder {
 
 impl Recorder {
     /// Continues the stored history.
-    pub fn new(stored: impl IntoIterator<Item = Incident>, at: &Observation<'_>) -> Recorder {
+    pub fn new(stored: impl IntoIterator<Item = Incident>, observation: &Observation<'_>) -> Recorder {
         let incidents: BTreeMap<_, _> = stored.into_iter().map(|incident| (incident.id.clone(), incident)).collect();
 
-        let is_open = |incident: &&Incident| incident.end_ms.is_none_or(|end_ms| at.now_ms - end_ms <= LINGER_MS);
+        let is_open =
+            |incident: &&Incident| incident.end_ms.is_none_or(|end_ms| observation.now_ms - end_ms <= LINGER_MS);
         let open = incidents
             .values()
             .filter(is_open)
@@ -92,43 +100,43 @@ impl Recorder {
 
         let template =
             |rollout: Rollout<'_>| (rollout.uid().to_owned(), (rollout.metadata.generation, rollout.template_hash()));
-        let templates = Rollout::all(at.view).map(template).collect();
+        let templates = Rollout::all(observation.view).map(template).collect();
 
         let mut recorder = Recorder { incidents, open, templates, ..Recorder::default() };
-        recorder.resync(at);
+        recorder.resync(observation);
         recorder
     }
 
     /// Continues from the present state after changes that were not observed.
-    pub fn resync(&mut self, at: &Observation<'_>) {
+    pub fn resync(&mut self, observation: &Observation<'_>) {
         self.trackers.clear();
-        self.templates.retain(|uid, _| at.view.identity(uid).is_some());
-        self.resumed_ms = at.now_ms;
+        self.templates.retain(|uid, _| observation.view.identity(uid).is_some());
+        self.resumed_ms = observation.now_ms;
 
         for id in self.open.keys().cloned().collect::<Vec<_>>() {
             let Some(incident) = self.incidents.get_mut(&id) else { continue };
             for workload in incident.workloads.iter().filter(|_| incident.end_ms.is_none()) {
-                let tracker = Tracker::resume(incident, workload, at.view);
+                let tracker = Tracker::resume(incident, workload, observation.view);
                 self.trackers.entry(workload.namespace.clone()).or_default().push(tracker);
             }
 
             let is_rollout = incident.r#type == IncidentType::Rollout;
-            let is_deleted =
-                is_rollout && incident.workloads.iter().all(|workload| at.view.identity(&workload.uid).is_none());
-            if incident.end_ms.is_none() && (is_rollout || incident.awaits_traffic(at.now_ms)) {
+            let is_deleted = is_rollout
+                && incident.workloads.iter().all(|workload| observation.view.identity(&workload.uid).is_none());
+            if incident.end_ms.is_none() && (is_rollout || incident.awaits_traffic(observation.now_ms)) {
                 incident.interrupted = true;
-                self.touch(&id, at.now_ms);
+                self.touch(&id, observation.now_ms);
             }
             if is_deleted {
-                self.end(&id, Outcome::Deleted, at.now_ms);
+                self.end(&id, Outcome::Deleted, observation.now_ms);
             }
         }
 
-        for rollout in Rollout::all(at.view) {
-            self.workload_changed(&rollout, at.now_ms);
+        for rollout in Rollout::all(observation.view) {
+            self.workload_changed(&rollout, observation.now_ms);
         }
-        for node in at.liveness.0.keys() {
-            self.node_changed(node, at);
+        for node in observation.liveness.0.keys() {
+            self.node_changed(node, observation);
         }
     }
 
@@ -136,7 +144,8 @@ impl Recorder {
     pub fn elected(&mut self, name: &str, election: Election, now_ms: i64) {
         let Election { term, former_leader, heartbeat_ms, vacant_ms, elected_ms } = election;
         let detection = heartbeat_ms.map(|heartbeat_ms| Phase::new(Step::Detection, heartbeat_ms, vacant_ms));
-        let rest = [Phase::new(Step::Election, vacant_ms, elected_ms), Phase::new(Step::Takeover, elected_ms, now_ms)];
+        let later_phases =
+            [Phase::new(Step::Election, vacant_ms, elected_ms), Phase::new(Step::Takeover, elected_ms, now_ms)];
 
         let incident = Incident {
             r#type: IncidentType::Leader,
@@ -147,7 +156,7 @@ impl Recorder {
             outcome: Some(Outcome::Complete),
             former_leader,
             term: Some(term),
-            phases: detection.into_iter().chain(rest).collect(),
+            phases: detection.into_iter().chain(later_phases).collect(),
             ..Incident::default()
         };
 
@@ -155,20 +164,22 @@ impl Recorder {
     }
 
     /// Applies one change. The view may be newer than the change.
-    pub fn observe(&mut self, change: &Change, at: &Observation<'_>) {
+    pub fn observe(&mut self, change: &Change, observation: &Observation<'_>) {
         match (change.resource.group.as_str(), change.resource.plural.as_str()) {
-            ("", "pods") => self.pod_changed(change, at),
-            ("discovery.k8s.io", "endpointslices") => self.slice_changed(&change.key, at),
-            ("", "nodes") => self.node_changed(&change.key.name, at),
-            ("", "namespaces") if change.gone => self.forget_namespace(&change.key.name, at.now_ms),
+            ("", "pods") => self.pod_changed(change, observation),
+            ("discovery.k8s.io", "endpointslices") => self.slice_changed(&change.key, observation),
+            ("", "nodes") => self.node_changed(&change.key.name, observation),
+            ("", "namespaces") if change.gone => self.forget_namespace(&change.key.name, observation.now_ms),
             ("apps", plural) => {
                 if let Some(uid) = change.before.as_ref().map(|before| &before.uid).filter(|_| change.gone)
                     && self.templates.remove(uid).is_some()
                     && let Some(id) = self.rollout_of(&change.key.namespace, uid)
                 {
-                    self.end(&id, Outcome::Deleted, at.now_ms);
+                    self.end(&id, Outcome::Deleted, observation.now_ms);
                 }
-                Rollout::find(at.view, plural, &change.key).inspect(|found| self.workload_changed(found, at.now_ms));
+                if let Some(rollout) = Rollout::find(observation.view, plural, &change.key) {
+                    self.workload_changed(&rollout, observation.now_ms);
+                }
             }
             _ => {}
         }
@@ -180,36 +191,38 @@ impl Recorder {
     }
 
     /// Does the work that depends on time, and returns the writes that are due.
-    pub fn tick(&mut self, at: &Observation<'_>, traffic: &TrafficSource<'_>) -> Vec<Write> {
+    pub fn tick(&mut self, observation: &Observation<'_>, traffic: &TrafficSource<'_>) -> Vec<Write> {
         for (id, covered_ms) in self.open.clone() {
             let Some(incident) = self.incidents.get_mut(&id) else { continue };
             let end_ms = incident.end_ms;
             let traffic_end_ms = incident.traffic_end_ms();
             let node = (incident.r#type == IncidentType::Failover && end_ms.is_none()).then(|| incident.name.clone());
 
-            let has_counts = !incident.awaits_traffic(at.now_ms);
+            let has_counts = !incident.awaits_traffic(observation.now_ms);
             if has_counts && covered_ms != traffic_end_ms {
                 let before = incident.traffic.clone();
-                incident.update_traffic(traffic, at.now_ms);
+                incident.update_traffic(traffic, observation.now_ms);
                 if incident.traffic != before {
-                    self.touch(&id, at.now_ms);
+                    self.touch(&id, observation.now_ms);
                 }
                 self.open.insert(id.clone(), traffic_end_ms);
             }
             if let Some(node) = &node {
-                self.node_changed(node, at);
+                self.node_changed(node, observation);
             }
 
             let is_awaited = || {
                 self.trackers.values().flatten().any(|tracker| tracker.incident == id && tracker.awaits_restoration())
             };
-            let ended_ms = end_ms.map_or(0, |end_ms| at.now_ms - end_ms);
-            if ended_ms > LINGER_MAX_MS || (ended_ms > LINGER_MS && has_counts && !is_awaited()) {
+            let since_end_ms = end_ms.map_or(0, |end_ms| observation.now_ms - end_ms);
+            let should_close =
+                since_end_ms > LINGER_MAX_MS || (since_end_ms > LINGER_MS && has_counts && !is_awaited());
+            if should_close {
                 self.close(&id);
             }
         }
 
-        let due = self.due.extract_if(.., |_, due_ms| *due_ms <= at.now_ms);
+        let due = self.due.extract_if(.., |_, due_ms| *due_ms <= observation.now_ms);
         due.map(|(id, _)| (id.clone(), self.incidents.get(&id).cloned())).collect()
     }
 
@@ -226,16 +239,16 @@ impl Recorder {
         incident.id = format!("{now_ms:013}-{}", self.sequence);
         incident.start_ms = incident.phases.first().map_or(incident.detected_ms, |phase| phase.from_ms);
 
-        let (all_max, source_max) = incident.r#type.limits();
+        let limits = incident.r#type.limits();
         let same_type: Vec<_> = self.incidents.values().filter(|other| other.r#type == incident.r#type).collect();
         let is_same_source = |other: &&&Incident| {
             other.namespace == incident.namespace && (!other.namespace.is_empty() || other.name == incident.name)
         };
         let same_source: Vec<_> = same_type.iter().filter(is_same_source).collect();
-        let oldest = if same_source.len() >= source_max {
+        let oldest = if same_source.len() >= limits.per_source {
             Some(*same_source[0])
         } else {
-            (same_type.len() >= all_max).then(|| same_type[0])
+            (same_type.len() >= limits.total).then(|| same_type[0])
         };
         if let Some(oldest) = oldest.map(|oldest| oldest.id.clone()) {
             self.remove(&oldest, now_ms);
@@ -279,52 +292,52 @@ impl Recorder {
     /// A later namespace of the same name may belong to other users.
     fn forget_namespace(&mut self, namespace: &str, now_ms: i64) {
         self.trackers.remove(namespace);
-        let is_in = |workload: &Workload| workload.namespace == namespace;
-        let affected = self.incidents.values().filter(|incident| incident.workloads.iter().any(is_in));
+        let is_in_namespace = |workload: &Workload| workload.namespace == namespace;
+        let affected = self.incidents.values().filter(|incident| incident.workloads.iter().any(is_in_namespace));
         for id in affected.map(|incident| incident.id.clone()).collect::<Vec<_>>() {
             match self.incidents.get_mut(&id).filter(|incident| incident.r#type == IncidentType::Failover) {
-                Some(failover) => failover.workloads.retain(|workload| !is_in(workload)),
+                Some(failover) => failover.workloads.retain(|workload| !is_in_namespace(workload)),
                 None => self.remove(&id, now_ms),
             }
             self.touch(&id, now_ms);
         }
     }
 
-    fn pod_changed(&mut self, change: &Change, at: &Observation<'_>) {
+    fn pod_changed(&mut self, change: &Change, observation: &Observation<'_>) {
         let Some(trackers) = self.trackers.get_mut(&change.key.namespace) else { return };
         let Some(pod) = change.after.as_ref().or(change.before.as_ref()) else { return };
-        let (.., workload) = workload_of(at.view, pod);
+        let (.., workload) = workload_of(observation.view, pod);
 
         let mut changed = Vec::new();
         for tracker in trackers.iter_mut().filter(|tracker| tracker.workload == workload) {
             let Some(incident) = self.incidents.get_mut(&tracker.incident) else { continue };
-            if tracker.pod_changed(incident, change, at.view, at.now_ms) {
+            if tracker.pod_changed(incident, change, observation.view, observation.now_ms) {
                 changed.push(tracker.incident.clone());
             }
         }
 
         for id in &changed {
-            self.touch(id, at.now_ms);
+            self.touch(id, observation.now_ms);
         }
     }
 
-    fn slice_changed(&mut self, key: &Key, at: &Observation<'_>) {
+    fn slice_changed(&mut self, key: &Key, observation: &Observation<'_>) {
         let mut slice = None;
         let mut changed = Vec::new();
 
         for tracker in
             self.trackers.get_mut(&key.namespace).into_iter().flatten().filter(|tracker| tracker.awaits_endpoints())
         {
-            let decode = || skiff_json::from_slice::<Slice>(&at.view.endpoint_slices.get(key)?.json()).ok();
+            let decode = || skiff_json::from_slice::<Slice>(&observation.view.endpoint_slices.get(key)?.json()).ok();
             let Some(slice) = slice.get_or_insert_with(decode) else { return };
             let Some(incident) = self.incidents.get_mut(&tracker.incident) else { continue };
-            if tracker.slice_changed(incident, slice, at.now_ms) {
+            if tracker.slice_changed(incident, slice, observation.now_ms) {
                 changed.push(tracker.incident.clone());
             }
         }
 
         for id in &changed {
-            self.touch(id, at.now_ms);
+            self.touch(id, observation.now_ms);
         }
     }
 
@@ -341,12 +354,13 @@ impl Recorder {
         let uid = rollout.uid();
         let generation = rollout.metadata.generation;
         let namespace = rollout.metadata.namespace.as_deref().unwrap_or_default();
-        let known = self.templates.get(uid).copied();
-        if known.is_none_or(|(known, _)| known != generation) {
-            let cause = self.templates.get(uid).and_then(|(known, _)| rollout.cause_since((*known)?));
+        let previous = self.templates.get(uid).copied();
+
+        if previous.is_none_or(|(old_generation, _)| old_generation != generation) {
+            let cause = self.templates.get(uid).and_then(|(old_generation, _)| rollout.cause_since((*old_generation)?));
             let hash = rollout.template_hash();
             self.templates.insert(uid.to_owned(), (generation, hash));
-            if known.is_none_or(|(_, known)| known != hash) {
+            if previous.is_none_or(|(_, old_hash)| old_hash != hash) {
                 if let Some(id) = self.rollout_of(namespace, uid) {
                     if cause.as_deref().is_some_and(is_rollback) {
                         let workloads =
@@ -416,31 +430,34 @@ impl Recorder {
         open.filter(move |incident| incident.r#type == IncidentType::Failover && incident.name == node)
     }
 
-    fn node_changed(&mut self, node: &str, at: &Observation<'_>) {
-        let current =
+    fn node_changed(&mut self, node: &str, observation: &Observation<'_>) {
+        let open_failover =
             self.failovers_of(node).find(|incident| incident.end_ms.is_none()).map(|incident| incident.id.clone());
 
-        let outcome = if at.view.nodes.get(&Key::new("", node)).is_none() {
+        let outcome = if observation.view.nodes.get(&Key::new("", node)).is_none() {
             Outcome::Deleted
-        } else if at.is_failing_over(node) {
-            if self.lost.insert(node.to_owned()) && current.is_none() {
-                self.begin_failover(node, at);
+        } else if observation.is_failing_over(node) {
+            let is_newly_lost = self.lost.insert(node.to_owned());
+            if is_newly_lost && open_failover.is_none() {
+                self.begin_failover(node, observation);
             }
             return;
-        } else if (at.silence_ms)(node).is_some_and(|silence_ms| silence_ms < RETURNED_MS) {
+        } else if (observation.silence_ms)(node).is_some_and(|silence_ms| silence_ms < RETURNED_MS) {
             Outcome::Returned
         } else {
             return;
         };
 
         self.lost.remove(node);
-        current.inspect(|id| self.end(id, outcome, at.now_ms));
+        if let Some(id) = &open_failover {
+            self.end(id, outcome, observation.now_ms);
+        }
     }
 
-    fn begin_failover(&mut self, node: &str, at: &Observation<'_>) {
-        let now_ms = at.now_ms;
-        let earlier: Vec<_> = self.failovers_of(node).map(|incident| incident.id.clone()).collect();
-        for id in &earlier {
+    fn begin_failover(&mut self, node: &str, observation: &Observation<'_>) {
+        let now_ms = observation.now_ms;
+        let earlier_ids: Vec<_> = self.failovers_of(node).map(|incident| incident.id.clone()).collect();
+        for id in &earlier_ids {
             self.untrack(id);
         }
 
@@ -453,29 +470,29 @@ impl Recorder {
             return self.touch(&id, now_ms);
         }
 
-        let silence_ms = (at.silence_ms)(node).filter(|silence_ms| *silence_ms <= DETECTION_MAX_MS);
+        let silence_ms = (observation.silence_ms)(node).filter(|silence_ms| *silence_ms <= DETECTION_MAX_MS);
         let phases = silence_ms.map(|ms| Phase::new(Step::Detection, now_ms - ms, now_ms)).into_iter().collect();
         let incident =
             Incident { kind: "Node".into(), name: node.into(), detected_ms: now_ms, phases, ..Incident::default() };
         let id = self.begin(incident, now_ms);
 
-        let mut found: Vec<(Workload, Tracker)> = Vec::new();
-        for (key, pod) in at.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting()) {
-            let (kind, name, uid) = workload_of(at.view, &pod.identity);
-            if found.len() < WORKLOADS_MAX && found.iter().all(|(workload, _)| workload.uid != uid) {
+        let mut affected: Vec<(Workload, Tracker)> = Vec::new();
+        for (key, pod) in observation.view.pods_on(node).filter(|(_, pod)| !pod.is_finished() && !pod.is_deleting()) {
+            let (kind, name, uid) = workload_of(observation.view, &pod.identity);
+            if affected.len() < WORKLOADS_MAX && affected.iter().all(|(workload, _)| workload.uid != uid) {
                 let kind = kind.into();
                 let namespace = key.namespace.clone();
                 let name = name.into();
                 let workload = Workload { uid: uid.into(), kind, namespace, name, ..Workload::default() };
-                found.push((workload, Tracker::new(&id, uid)));
+                affected.push((workload, Tracker::new(&id, uid)));
             }
-            if let Some((workload, tracker)) = found.iter_mut().find(|(workload, _)| workload.uid == uid) {
+            if let Some((workload, tracker)) = affected.iter_mut().find(|(workload, _)| workload.uid == uid) {
                 workload.replicas += 1;
                 tracker.add_lost(pod, Step::Withdrawal, Some(now_ms));
             }
         }
 
-        for (workload, tracker) in found {
+        for (workload, tracker) in affected {
             self.trackers.entry(workload.namespace.clone()).or_default().push(tracker);
             self.incidents.entry(id.clone()).and_modify(|incident| incident.workloads.push(workload));
         }

@@ -38,10 +38,10 @@ impl<'v> Rollout<'v> {
         self.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    /// Why Skiff changed the template, if it did after the generation `known`.
-    pub fn cause_since(&self, known: i64) -> Option<String> {
+    /// Why Skiff changed the template, if it did after the given generation.
+    pub fn cause_since(&self, generation: i64) -> Option<String> {
         let annotation = cause::ANNOTATION.in_metadata(self.metadata)?;
-        cause::between(annotation, known, self.metadata.generation?).map(String::from)
+        cause::between(annotation, generation, self.metadata.generation?).map(String::from)
     }
 
     pub fn template_hash(&self) -> u64 {

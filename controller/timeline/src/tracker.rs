@@ -35,7 +35,7 @@ struct Progress {
     /// `None` if the previous step was not observed.
     since_ms: Option<i64>,
     /// Its index in [`Workload::pods`].
-    named: Option<usize>,
+    pod_index: Option<usize>,
 }
 
 /// The fields of an EndpointSlice that trackers read.
@@ -68,11 +68,13 @@ struct Conditions {
 pub(crate) fn workload_of<'v>(view: &'v View, pod: &'v Identity) -> (&'v str, &'v str, &'v str) {
     let Some(owner) = pod.controller() else { return ("Pod", &pod.key.name, &pod.uid) };
     // Owner references are free text: they may name an object of another namespace, or have any length.
-    let set = (owner.kind == "ReplicaSet").then(|| view.identity(&owner.uid)).flatten();
-    let top =
-        set.filter(|set| set.key.namespace == pod.key.namespace).and_then(|set| set.controller()).unwrap_or(owner);
-    let short = |text: &'v str| &text[..text.floor_char_boundary(NAME_BYTES_MAX)];
-    (short(&top.kind), short(&top.name), short(&top.uid))
+    let replica_set = (owner.kind == "ReplicaSet").then(|| view.identity(&owner.uid)).flatten();
+    let top_owner = replica_set
+        .filter(|replica_set| replica_set.key.namespace == pod.key.namespace)
+        .and_then(|replica_set| replica_set.controller())
+        .unwrap_or(owner);
+    let truncate = |text: &'v str| &text[..text.floor_char_boundary(NAME_BYTES_MAX)];
+    (truncate(&top_owner.kind), truncate(&top_owner.name), truncate(&top_owner.uid))
 }
 
 /// The first step that a new pod has not completed.
@@ -114,7 +116,7 @@ impl Tracker {
         self.lost.push(uid.clone());
         self.origins.insert(pod.replica_id().to_owned());
         if pod.ready.as_ref().is_some_and(|ready| ready.holds || ready.reason.as_deref() == Some(NODE_LOST)) {
-            self.pods.insert(uid.clone(), Progress { next, since_ms, named: None });
+            self.pods.insert(uid.clone(), Progress { next, since_ms, pod_index: None });
         }
     }
 
@@ -122,10 +124,10 @@ impl Tracker {
     pub fn resume(incident: &Incident, workload: &Workload, view: &View) -> Tracker {
         let mut tracker = Tracker::new(&incident.id, &workload.uid);
         let owners = view.dependents(&workload.uid).map(|owned| owned.uid.as_str()).chain([workload.uid.as_str()]);
-        let bare = view.identity(&workload.uid).filter(|_| workload.kind == "Pod");
-        let bare = bare.and_then(|identity| view.pods.get(&identity.key));
+        let bare_pod = view.identity(&workload.uid).filter(|_| workload.kind == "Pod");
+        let bare_pod = bare_pod.and_then(|identity| view.pods.get(&identity.key));
 
-        for pod in owners.flat_map(|owner| view.pods_of(owner).map(|(_, pod)| pod)).chain(bare) {
+        for pod in owners.flat_map(|owner| view.pods_of(owner).map(|(_, pod)| pod)).chain(bare_pod) {
             let is_new = pod.created.is_some_and(|created| created.as_second() >= incident.detected_ms / 1000);
             if incident.r#type == IncidentType::Failover && pod.node.as_deref() == Some(&incident.name) {
                 if workload.count(Step::Withdrawal) > workload.count(Step::Restoration) {
@@ -134,11 +136,11 @@ impl Tracker {
                     tracker.add_lost(pod, Step::Withdrawal, None);
                 }
             } else if is_new && !pod.is_ready() {
-                let named = workload.pods.iter().position(|named| named.name == pod.identity.key.name);
+                let pod_index = workload.pods.iter().position(|recorded| recorded.name == pod.identity.key.name);
                 let next = next_step(pod);
-                let previous = named.and_then(|index| workload.pods[index].phases.last());
+                let previous = pod_index.and_then(|index| workload.pods[index].phases.last());
                 let since_ms = previous.filter(|phase| phase.step as u8 + 1 == next as u8).map(|phase| phase.to_ms);
-                tracker.pods.insert(pod.identity.uid.clone(), Progress { next, since_ms, named });
+                tracker.pods.insert(pod.identity.uid.clone(), Progress { next, since_ms, pod_index });
                 tracker.failures.insert(pod.identity.uid.clone(), failure_of(pod));
             }
         }
@@ -155,14 +157,14 @@ impl Tracker {
 
     /// Whether a pod that was just created belongs to the incident.
     fn is_replacement(&self, incident: &Incident, workload: &Workload, pod: &Pod, view: &View) -> bool {
-        let created = workload.count(Step::Creation);
+        let created_count = workload.count(Step::Creation);
         if incident.r#type == IncidentType::Rollout {
-            return pod.spare_for.is_none() && (incident.end_ms.is_none() || created < workload.replicas);
+            return pod.spare_for.is_none() && (incident.end_ms.is_none() || created_count < workload.replicas);
         }
         let remaining = || self.lost.iter().filter(|uid| view.identity(uid).is_some_and(|pod| !pod.deleting)).count();
         match &pod.spare_for {
             Some(origin) => self.origins.contains(&**origin),
-            None => created as usize + remaining() < workload.replicas as usize,
+            None => created_count as usize + remaining() < workload.replicas as usize,
         }
     }
 
@@ -176,32 +178,40 @@ impl Tracker {
             if let Some(before) = &change.before {
                 self.pods.remove(&before.uid);
                 self.failures.retain(|uid, failure| *uid != before.uid || failure.is_some());
-                self.removed_ms = self.lost.contains(&before.uid).then_some(now_ms).or(self.removed_ms);
+                if self.lost.contains(&before.uid) {
+                    self.removed_ms = Some(now_ms);
+                }
             }
             return false;
         };
+
         let before = change.before.as_ref().filter(|before| before.uid == after.uid);
         let is_rolling = incident.r#type == IncidentType::Rollout && incident.end_ms.is_none();
         let Some(pod) = view.pods.get(&change.key).filter(|pod| pod.identity.uid == after.uid) else { return false };
-        if is_rolling && after.deleting && before.is_some_and(|before| !before.deleting) && pod.was_ready {
-            let progress = Progress { next: Step::Withdrawal, since_ms: Some(now_ms), named: None };
+
+        let is_newly_deleting = after.deleting && before.is_some_and(|before| !before.deleting);
+        if is_rolling && is_newly_deleting && pod.was_ready {
+            let progress = Progress { next: Step::Withdrawal, since_ms: Some(now_ms), pod_index: None };
             self.pods.insert(after.uid.clone(), progress);
         }
+
         let is_new = before.is_none() && !self.pods.contains_key(&after.uid);
         if is_new && self.is_replacement(incident, &incident.workloads[index], pod, view) {
-            let all_named: usize = incident.workloads.iter().map(|workload| workload.pods.len()).sum();
+            let recorded_pods: usize = incident.workloads.iter().map(|workload| workload.pods.len()).sum();
             let pods = &mut incident.workloads[index].pods;
-            let named = (pods.len() < NAMED_PER_WORKLOAD && all_named < NAMED_PER_INCIDENT).then(|| {
+            let should_record = pods.len() < NAMED_PER_WORKLOAD && recorded_pods < NAMED_PER_INCIDENT;
+            let pod_index = should_record.then_some(pods.len());
+            if should_record {
                 pods.push(PodPhases { name: change.key.name.clone(), ..PodPhases::default() });
-                pods.len() - 1
-            });
+            }
+
             let mut since_ms = incident.detected_ms;
             if incident.r#type == IncidentType::Failover && view.uses_replicated(pod) {
                 since_ms = self.removed_ms.unwrap_or(now_ms);
                 incident.workloads[index].add(Phase::new(Step::Fence, incident.detected_ms, since_ms));
                 self.attaching.insert(after.uid.clone());
             }
-            let progress = Progress { next: Step::Creation, since_ms: Some(since_ms), named };
+            let progress = Progress { next: Step::Creation, since_ms: Some(since_ms), pod_index };
             self.pods.insert(after.uid.clone(), progress);
             self.failures.insert(after.uid.clone(), None);
         }
@@ -216,29 +226,33 @@ impl Tracker {
         let has_new_failure = incident.end_ms.is_none() && self.note_failure(&mut incident.workloads[index], pod);
         let Some(progress) = self.pods.get_mut(&after.uid) else { return has_new_failure };
         let workload = &mut incident.workloads[index];
-        let old_next = progress.next;
+        let previous_step = progress.next;
+
         // A node confirms a pod's lease as soon as it has mounted the volumes.
-        let has_attached = old_next == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
+        let has_attached =
+            previous_step == Step::Start && pod.lease == Lease::Armed && self.attaching.remove(&after.uid);
         if has_attached && let Some(since_ms) = progress.since_ms.replace(now_ms) {
             workload.add(Phase::new(Step::Attach, since_ms, now_ms));
         }
+
         for steps in [Step::Creation, Step::Scheduling, Step::Start, Step::Readiness, Step::Endpoint].windows(2) {
             if progress.next == steps[0] && steps[0] < next_step(pod) {
                 progress.complete(workload, steps[1], now_ms);
             }
         }
-        if let Some((named, node)) = progress.named.zip(pod.node.as_deref()) {
-            node.clone_into(&mut workload.pods[named].node);
+        if let Some((pod_index, node)) = progress.pod_index.zip(pod.node.as_deref()) {
+            node.clone_into(&mut workload.pods[pod_index].node);
         }
-        progress.next != old_next || has_attached || has_new_failure
+
+        progress.next != previous_step || has_attached || has_new_failure
     }
 
     /// Returns whether the workload's failure changed.
     fn note_failure(&mut self, workload: &mut Workload, pod: &Pod) -> bool {
-        let Some(pod_failures) = self.failures.get_mut(&pod.identity.uid).filter(|_| !pod.identity.deleting) else {
+        let Some(pod_failure) = self.failures.get_mut(&pod.identity.uid).filter(|_| !pod.identity.deleting) else {
             return false;
         };
-        *pod_failures = failure_of(pod);
+        *pod_failure = failure_of(pod);
 
         let failure = self.failures.values().flatten().next().cloned();
         let has_changed = workload.failure != failure;
@@ -280,8 +294,8 @@ impl Progress {
     fn complete(&mut self, workload: &mut Workload, next: Step, now_ms: i64) {
         if let Some(phase) = self.since_ms.map(|since_ms| Phase::new(self.next, since_ms, now_ms)) {
             workload.add(phase);
-            if let Some(named) = self.named {
-                workload.pods[named].phases.push(phase);
+            if let Some(pod_index) = self.pod_index {
+                workload.pods[pod_index].phases.push(phase);
             }
         }
         self.next = next;

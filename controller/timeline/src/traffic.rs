@@ -26,8 +26,8 @@ impl Incident {
     pub(crate) fn traffic_end_ms(&self) -> i64 {
         let mut times: Vec<_> = self.times().collect();
         times.sort_unstable();
-        let is_near = |last: i64, next: i64| self.r#type != IncidentType::Failover || next - last <= GAP_MAX_MS;
-        let last = times.into_iter().reduce(|last, next| if is_near(last, next) { next } else { last });
+        let is_within_gap = |last: i64, next: i64| self.r#type != IncidentType::Failover || next - last <= GAP_MAX_MS;
+        let last = times.into_iter().reduce(|last, next| if is_within_gap(last, next) { next } else { last });
         last.unwrap_or(self.detected_ms).min(self.start_ms + SPAN_MAX_MS) + MARGIN_MS
     }
 
@@ -46,21 +46,21 @@ impl Incident {
 
     /// Sets its rates, unless there was no traffic or `source` covers less than the present ones.
     pub fn update_traffic(&mut self, source: &TrafficSource<'_>, now_ms: i64) {
-        let bucket = source.bucket_ms;
-        let from_ms = ((self.start_ms - MARGIN_MS).max(source.since_ms) + bucket - 1) / bucket * bucket;
+        let bucket_ms = source.bucket_ms;
+        let from_ms = ((self.start_ms - MARGIN_MS).max(source.since_ms) + bucket_ms - 1) / bucket_ms * bucket_ms;
         let span_ms = self.traffic_end_ms().min(now_ms - DELAY_MS) - from_ms;
-        let step_ms = (span_ms.max(0) / (POINTS_MAX * bucket) + 1) * bucket;
+        let step_ms = (span_ms.max(0) / (POINTS_MAX * bucket_ms) + 1) * bucket_ms;
 
         let mut rates = Rates { from_ms, step_ms, ..Rates::default() };
-        for start in (0..span_ms / step_ms).map(|step| from_ms + step * step_ms) {
+        for start_ms in (0..span_ms / step_ms).map(|step| from_ms + step * step_ms) {
             let per_second = |count: f64| (count * 10_000.0 / step_ms as f64).round() / 10.0;
-            let [requests, errors] = (source.sum)(start, start + step_ms).map(per_second);
+            let [requests, errors] = (source.sum)(start_ms, start_ms + step_ms).map(per_second);
             rates.requests.push(requests);
             rates.errors.push(errors);
         }
 
         let has_traffic = rates.requests.iter().any(|rate| *rate > 0.0);
-        if has_traffic && self.traffic.as_ref().is_none_or(|present| present.from_ms >= from_ms) {
+        if has_traffic && self.traffic.as_ref().is_none_or(|existing| existing.from_ms >= from_ms) {
             self.traffic = Some(rates);
         }
     }
