@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The legacy annotation that predates `storageClassName`.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Marks the default StorageClass.
-const DEFAULT_MARK: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// The node for which a claim's volume is to be provisioned. kube-scheduler sets it before it binds the pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -40,8 +40,8 @@ pub enum ClaimState<'a> {
 
 /// A claim's storage class. None if unset, and empty if it requests a volume without a class.
 pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let old_way = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(CLASS_ANNOTATION));
-    old_way.or(claim.spec.as_ref()?.storage_class_name.as_ref()).map(String::as_str)
+    let legacy_class = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(CLASS_ANNOTATION));
+    legacy_class.or(claim.spec.as_ref()?.storage_class_name.as_ref()).map(String::as_str)
 }
 
 /// The volume that a claim names.
@@ -67,9 +67,10 @@ pub fn waits_for_pod(class: &StorageClass) -> bool {
 
 /// Whether a `claimRef` references this claim. A different UID means an earlier claim with the same name.
 pub fn is_for(reference: &ObjectReference, key: &Key, uid: Option<&str>) -> bool {
-    let names = reference.namespace.as_deref() == Some(&key.namespace) && reference.name.as_deref() == Some(&key.name);
-    let is_open = |uid: &&String| !uid.is_empty();
-    names && reference.uid.as_ref().filter(is_open).is_none_or(|bound_uid| Some(bound_uid.as_str()) == uid)
+    let has_same_name =
+        reference.namespace.as_deref() == Some(&key.namespace) && reference.name.as_deref() == Some(&key.name);
+    let is_set = |uid: &&String| !uid.is_empty();
+    has_same_name && reference.uid.as_ref().filter(is_set).is_none_or(|bound_uid| Some(bound_uid.as_str()) == uid)
 }
 
 /// Whether the claim is `ReadWriteOncePod`.
@@ -88,22 +89,24 @@ pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     let mut terms = affinity.map(|required| required.node_selector_terms.clone());
     for key in ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"] {
-        if let Some(places) = volume.metadata.labels.as_ref().and_then(|labels| labels.get(key)) {
-            let before = terms.unwrap_or_else(|| vec![NodeSelectorTerm::default()]);
-            terms = Some(before.iter().flat_map(|term| within(term, key, places)).collect());
+        if let Some(label_value) = volume.metadata.labels.as_ref().and_then(|labels| labels.get(key)) {
+            let base_terms = terms.unwrap_or_else(|| vec![NodeSelectorTerm::default()]);
+            terms = Some(base_terms.iter().flat_map(|term| restrict_to_topology(term, key, label_value)).collect());
         }
     }
     Some(terms?.iter().map(NodeTerm::of).collect())
 }
 
 /// Restricts a term to nodes in one of a volume label's values (`a__b`), or without that label.
-fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm; 2] {
-    [("In", Some(places.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(|(operator, values)| {
-        let mut term = term.clone();
-        let requirement = NodeSelectorRequirement { key: key.into(), operator: operator.into(), values };
-        term.match_expressions.get_or_insert_default().push(requirement);
-        term
-    })
+fn restrict_to_topology(term: &NodeSelectorTerm, key: &str, label_value: &str) -> [NodeSelectorTerm; 2] {
+    [("In", Some(label_value.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(
+        |(operator, values)| {
+            let mut term = term.clone();
+            let requirement = NodeSelectorRequirement { key: key.into(), operator: operator.into(), values };
+            term.match_expressions.get_or_insert_default().push(requirement);
+            term
+        },
+    )
 }
 
 /// The `storage` amount in bytes, or 0 if unset.
@@ -122,15 +125,13 @@ pub fn satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bo
         let selector = requested.selector.as_ref().map(|selector| Selector::of(selector, &Labels::new(), None, None));
         selector.is_none_or(|selector| selector.matches(volume.metadata.labels.as_ref().unwrap_or(&Labels::new())))
     };
+    let supports_access_mode = |mode: &String| offered.access_modes.iter().flatten().any(|supported| supported == mode);
+    let requests = requested.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+
     offered.storage_class_name.as_deref().unwrap_or_default() == class_of(claim).unwrap_or_default()
         && mode(&offered.volume_mode) == mode(&requested.volume_mode)
-        && requested
-            .access_modes
-            .iter()
-            .flatten()
-            .all(|mode| offered.access_modes.iter().flatten().any(|supported| supported == mode))
-        && storage(offered.capacity.as_ref())
-            >= storage(requested.resources.as_ref().and_then(|resources| resources.requests.as_ref()))
+        && requested.access_modes.iter().flatten().all(supports_access_mode)
+        && storage(offered.capacity.as_ref()) >= storage(requests)
         && is_selected()
 }
 
@@ -170,8 +171,8 @@ impl View {
     /// The nodes that hold copies of replicated volumes. Empty unless that storage is enabled.
     pub fn storage_machines(&self) -> BTreeSet<String> {
         let driver = self.csi_drivers.get(&Key::new("", replicated::DRIVER));
-        let listed = driver.and_then(|driver| skiff_types::meta::annotation(&driver.json, replicated::MACHINES));
-        listed.unwrap_or_default().split_terminator(',').map(String::from).collect()
+        let machines = driver.and_then(|driver| skiff_types::meta::annotation(&driver.json, replicated::MACHINES));
+        machines.unwrap_or_default().split_terminator(',').map(String::from).collect()
     }
 
     pub fn claim_state(&self, key: &Key) -> ClaimState<'_> {
@@ -196,7 +197,7 @@ impl View {
     pub fn attachments_of(&self, volume: &str) -> impl Iterator<Item = &Key> {
         let attachments = self.volume_attachments.iter();
         attachments
-            .filter(move |(_, found)| found.json["spec"]["source"]["persistentVolumeName"] == volume)
+            .filter(move |(_, attachment)| attachment.json["spec"]["source"]["persistentVolumeName"] == volume)
             .map(|(key, _)| key)
     }
 
@@ -215,9 +216,9 @@ impl View {
             let is_free = is_reserved.unwrap_or(matches!(phase, "Available" | "Pending"))
                 || skiff_types::bug!("volumes_given_twice");
             let is_reserved = is_reserved == Some(true);
-            let is_there = volume.metadata.deletion_timestamp.is_none();
+            let is_live = volume.metadata.deletion_timestamp.is_none();
             let rank = (!is_reserved, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
-            (is_free && is_there && satisfies(volume, claim)).then_some((rank, volume))
+            (is_free && is_live && satisfies(volume, claim)).then_some((rank, volume))
         });
 
         let mut ranked: Vec<_> = ranked.collect();
@@ -227,18 +228,18 @@ impl View {
 
     /// The newest class marked as the default.
     pub fn default_class(&self) -> Option<&Arc<StorageClass>> {
-        let is_marked = |class: &&Arc<StorageClass>| {
+        let is_default = |class: &&Arc<StorageClass>| {
             class
                 .metadata
                 .annotations
                 .as_ref()
-                .and_then(|annotations| annotations.get(DEFAULT_MARK))
-                .is_some_and(|mark| mark == "true")
+                .and_then(|annotations| annotations.get(DEFAULT_CLASS_ANNOTATION))
+                .is_some_and(|value| value == "true")
         };
-        let created = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|at| at.0);
+        let created = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|time| time.0);
 
-        let marked = self.storage_classes.values().filter(is_marked);
-        marked.max_by(|a, b| created(a).cmp(&created(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name)))
+        let defaults = self.storage_classes.values().filter(is_default);
+        defaults.max_by(|a, b| created(a).cmp(&created(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name)))
     }
 }
 

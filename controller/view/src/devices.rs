@@ -16,12 +16,12 @@ pub struct DeviceClaim {
 }
 
 /// The spec's entries, with generated claim names filled in from the status.
-pub(crate) fn resolve_names(mut wanted: Vec<DeviceClaim>, generated: &[DeviceClaim]) -> Box<[DeviceClaim]> {
-    for device in wanted.iter_mut().filter(|device| device.template.is_some()) {
+pub(crate) fn resolve_names(mut claims: Vec<DeviceClaim>, generated: &[DeviceClaim]) -> Box<[DeviceClaim]> {
+    for device in claims.iter_mut().filter(|device| device.template.is_some()) {
         device.claim = generated
             .iter()
             .find(|generated| generated.name == device.name)
             .and_then(|generated| generated.claim.clone());
     }
-    wanted.into()
+    claims.into()
 }

@@ -27,7 +27,7 @@ impl Row for Document {
         Metadata::from(&ObjectMeta::decode(metadata.to_string().as_bytes()).unwrap_or_default())
     }
 
-    fn new(json: Self::Json, _: Metadata, around: RowContext<'_>) -> Document {
-        Document { identity: around.identity, json: Value::Object(json) }
+    fn new(json: Self::Json, _: Metadata, context: RowContext<'_>) -> Document {
+        Document { identity: context.identity, json: Value::Object(json) }
     }
 }

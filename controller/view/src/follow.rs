@@ -28,10 +28,10 @@ pub async fn follow(feed: impl Stream<Item = FeedEvent> + Send, publisher: Arc<P
             }
             FeedEvent::Object { resource, key, json } => batch.push((resource, key, json)),
             FeedEvent::Kinds(new_kinds) => kinds = Some(new_kinds),
-            FeedEvent::Reached(reached) => {
+            FeedEvent::Reached(revision) => {
                 let mut view = if is_reset { View::empty(publisher.last().disabled) } else { publisher.last() };
                 let changes = apply_batch(&mut view, batch.drain(..), guard);
-                view.revision = reached;
+                view.revision = revision;
                 // Publish new kinds together with their objects, never earlier.
                 if let Some(kinds) = kinds.take() {
                     view.set_kinds(kinds);
@@ -57,10 +57,11 @@ fn apply_batch(
     let mut changes = Vec::new();
     for (resource, key, json) in batch {
         guard(&key, &mut || {
-            changes.push(view.apply(&resource, &key, json.as_deref()).unwrap_or_else(|unreadable| {
+            let change = view.apply(&resource, &key, json.as_deref()).unwrap_or_else(|unreadable| {
                 tracing::error!("{unreadable}");
                 *unreadable.change
-            }));
+            });
+            changes.push(change);
         });
     }
 

@@ -28,29 +28,31 @@ fn location_key(resource: &Resource, key: &Key) -> String {
 
 impl Identities {
     /// Inserts or removes an identity, and returns the previous one.
-    pub fn set(&mut self, at: &Location, new: Option<Arc<Identity>>) -> Option<Arc<Identity>> {
-        let place: Arc<str> = location_key(&at.resource, &at.key).into();
+    pub fn set(&mut self, location: &Location, new: Option<Arc<Identity>>) -> Option<Arc<Identity>> {
+        let index_key: Arc<str> = location_key(&location.resource, &location.key).into();
         let before = match &new {
-            Some(new) => self.by_location.insert(place.clone(), new.clone()),
-            None => self.by_location.remove(&*place),
+            Some(new) => self.by_location.insert(index_key.clone(), new.clone()),
+            None => self.by_location.remove(&*index_key),
         };
 
-        let owners = |identity: &Option<Arc<Identity>>| identity.as_ref().map(|i| i.owners.clone()).unwrap_or_default();
+        let owners = |identity: &Option<Arc<Identity>>| {
+            identity.as_ref().map(|identity| identity.owners.clone()).unwrap_or_default()
+        };
         let old_owners = owners(&before);
         let new_owners = owners(&new);
         for owner in old_owners.iter().filter(|owner| !new_owners.iter().any(|new_owner| new_owner.uid == owner.uid)) {
-            self.dependents.remove(&owner.uid, &place);
+            self.dependents.remove(&owner.uid, &index_key);
         }
         for owner in new_owners.iter().filter(|owner| !old_owners.iter().any(|old_owner| old_owner.uid == owner.uid)) {
-            self.dependents.insert(&owner.uid, place.clone());
+            self.dependents.insert(&owner.uid, index_key.clone());
         }
 
         let [old_uid, new_uid] =
             [&before, &new].map(|identity| identity.as_ref().map(|identity| identity.uid.as_str()).unwrap_or_default());
         if old_uid != new_uid {
-            self.uids.remove(old_uid, &place);
+            self.uids.remove(old_uid, &index_key);
             if !new_uid.is_empty() {
-                self.uids.insert(new_uid, place);
+                self.uids.insert(new_uid, index_key);
             }
         }
 
@@ -74,8 +76,8 @@ impl Identities {
     }
 
     pub fn namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Identity>> {
-        let first = format!("{namespace}\0");
-        let from = self.by_location.range::<_, str>((Bound::Included(first.as_str()), Bound::Unbounded));
-        from.map(|(_, identity)| identity).take_while(move |identity| identity.key.namespace == namespace)
+        let prefix = format!("{namespace}\0");
+        let range = self.by_location.range::<_, str>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        range.map(|(_, identity)| identity).take_while(move |identity| identity.key.namespace == namespace)
     }
 }

@@ -13,19 +13,19 @@ pub struct Index<V: Ord + Clone>(OrdSet<Entry<V>>);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry<V> {
     key: Arc<str>,
-    found: V,
+    value: V,
 }
 
 /// A search key that sorts before all entries of a string.
-struct Before<'a>(&'a str);
+struct LowerBound<'a>(&'a str);
 
-impl<V> Equivalent<Entry<V>> for Before<'_> {
+impl<V> Equivalent<Entry<V>> for LowerBound<'_> {
     fn equivalent(&self, _: &Entry<V>) -> bool {
         false
     }
 }
 
-impl<V> Comparable<Entry<V>> for Before<'_> {
+impl<V> Comparable<Entry<V>> for LowerBound<'_> {
     fn compare(&self, entry: &Entry<V>) -> Ordering {
         self.0.cmp(&entry.key).then(Ordering::Less)
     }
@@ -40,23 +40,23 @@ impl<V: Ord + Clone> Default for Index<V> {
 impl<V: Ord + Clone> Index<V> {
     /// The values for a key, in order.
     pub fn find<'a>(&'a self, index_key: &str) -> impl Iterator<Item = &'a V> {
-        self.entries(index_key).map(|entry| &entry.found)
+        self.entries(index_key).map(|entry| &entry.value)
     }
 
     fn entries<'a>(&'a self, index_key: &str) -> impl Iterator<Item = &'a Entry<V>> {
-        let before = Before(index_key);
-        let from = self.0.range::<_, Before<'_>>((Bound::Excluded(&before), Bound::Unbounded));
-        from.take_while(move |entry| *entry.key == *index_key)
+        let lower_bound = LowerBound(index_key);
+        let range = self.0.range::<_, LowerBound<'_>>((Bound::Excluded(&lower_bound), Bound::Unbounded));
+        range.take_while(move |entry| *entry.key == *index_key)
     }
 
-    pub fn insert(&mut self, index_key: &str, found: V) {
+    pub fn insert(&mut self, index_key: &str, value: V) {
         // Entries with the same key share one string.
         let interned = self.entries(index_key).next().map(|entry| entry.key.clone());
-        self.0.insert(Entry { key: interned.unwrap_or_else(|| index_key.into()), found });
+        self.0.insert(Entry { key: interned.unwrap_or_else(|| index_key.into()), value });
     }
 
-    pub fn remove(&mut self, index_key: &str, found: &V) {
-        self.0.remove(&Entry { key: index_key.into(), found: found.clone() });
+    pub fn remove(&mut self, index_key: &str, value: &V) {
+        self.0.remove(&Entry { key: index_key.into(), value: value.clone() });
     }
 }
 
@@ -67,8 +67,8 @@ mod tests {
     #[test]
     fn finds_values_by_key() {
         let mut index = Index::default();
-        for (by, found) in [("b", 2), ("a", 1), ("b", 1), ("c", 1), ("b", 2), ("", 5)] {
-            index.insert(by, found);
+        for (by, value) in [("b", 2), ("a", 1), ("b", 1), ("c", 1), ("b", 2), ("", 5)] {
+            index.insert(by, value);
         }
         let before = index.clone();
         index.remove("b", &2);

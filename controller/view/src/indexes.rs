@@ -50,11 +50,11 @@ fn controller(pod: &Pod) -> Option<&str> {
 impl Indexes {
     /// Updates the indexes for a pod change. Unchanged entries are skipped, because most changes only touch the status.
     pub fn pod(&mut self, key: &Arc<Key>, before: Option<&Pod>, after: Option<&Pod>) {
-        let was_and_is = |read: fn(&Pod) -> Option<&str>| [before.and_then(read), after.and_then(read)];
-        update_one(&mut self.pods_by_node, key, was_and_is(node));
-        update_one(&mut self.pods_by_controller, key, was_and_is(controller));
-        let alone = |pod: &Pod| controller(pod).is_none().then_some(key.namespace.as_str());
-        update_one(&mut self.orphans, key, [before.and_then(alone), after.and_then(alone)]);
+        let old_and_new = |read: fn(&Pod) -> Option<&str>| [before.and_then(read), after.and_then(read)];
+        update_one(&mut self.pods_by_node, key, old_and_new(node));
+        update_one(&mut self.pods_by_controller, key, old_and_new(controller));
+        let orphan_namespace = |pod: &Pod| controller(pod).is_none().then_some(key.namespace.as_str());
+        update_one(&mut self.orphans, key, [before.and_then(orphan_namespace), after.and_then(orphan_namespace)]);
 
         if before.map(|pod| &pod.claims) != after.map(|pod| &pod.claims) {
             let claims = [before, after].map(|pod| {
@@ -72,8 +72,8 @@ impl Indexes {
             update(&mut self.pods_by_devices, key, claims);
         }
 
-        let is_forgotten = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
-        if before.map(|pod| &pod.labels) != after.map(|pod| &pod.labels) && !is_forgotten {
+        let skips_label_update = before.is_some() && after.is_some() && skiff_types::bug!("labels_found_as_they_were");
+        if before.map(|pod| &pod.labels) != after.map(|pod| &pod.labels) && !skips_label_update {
             let labels = [before, after].map(|pod| {
                 let labels = pod.into_iter().flat_map(|pod| &*pod.labels);
                 labels.map(|(label, value)| by_label(&key.namespace, label, value)).collect()

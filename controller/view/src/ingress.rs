@@ -9,7 +9,7 @@ use std::sync::Arc;
 impl View {
     /// Whether the nodes serve an Ingress. One without a class predates the default class and belongs to it.
     pub fn is_served(&self, ingress: &Ingress) -> bool {
-        let is_ours = |class: &Arc<IngressClass>| {
+        let is_builtin = |class: &Arc<IngressClass>| {
             class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
         };
         let is_default = |class: &Arc<IngressClass>| {
@@ -22,8 +22,8 @@ impl View {
         };
         match class_of(ingress) {
             _ if self.disabled.ingress => false,
-            Some(name) => self.ingress_classes.get(&Key::new("", name)).is_some_and(is_ours),
-            None => self.ingress_classes.values().any(|class| is_default(class) && is_ours(class)),
+            Some(name) => self.ingress_classes.get(&Key::new("", name)).is_some_and(is_builtin),
+            None => self.ingress_classes.values().any(|class| is_default(class) && is_builtin(class)),
         }
     }
 

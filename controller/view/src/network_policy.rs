@@ -32,8 +32,8 @@ impl Row for NetworkPolicy {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: PolicyJson, rest: Metadata, around: RowContext<'_>) -> NetworkPolicy {
-        let compiled = Meaning::new(&around.identity.key.namespace, &json.spec);
-        NetworkPolicy { packed: Packed::of(rest.labels, around), compiled }
+    fn new(json: PolicyJson, metadata: Metadata, context: RowContext<'_>) -> NetworkPolicy {
+        let compiled = Meaning::new(&context.identity.key.namespace, &json.spec);
+        NetworkPolicy { packed: Packed::of(metadata.labels, context), compiled }
     }
 }

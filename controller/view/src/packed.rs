@@ -47,8 +47,8 @@ impl<T> Row for Packed<T> {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(_: MetadataOnly, rest: Metadata, around: RowContext<'_>) -> Self {
-        Packed::of(rest.labels, around)
+    fn new(_: MetadataOnly, metadata: Metadata, context: RowContext<'_>) -> Self {
+        Packed::of(metadata.labels, context)
     }
 }
 
@@ -64,9 +64,9 @@ pub fn without_metadata_fields(json: &[u8], fields: &[&str]) -> Result<Bytes, Er
         if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
             metadata.retain(|field, _| !fields.contains(&field.as_str()));
         }
-        let mut rest = Vec::with_capacity(json.len());
-        Value::Object(object).write_to(&mut rest);
-        return Ok(Bytes::copy_from_slice(&rest));
+        let mut output = Vec::with_capacity(json.len());
+        Value::Object(object).write_to(&mut output);
+        return Ok(Bytes::copy_from_slice(&output));
     }
 
     let mut object: Fields<'_> = skiff_json::from_slice(json)?;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The pod deletion cost annotation.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// Annotations with the failure count of its predecessors, for a Job index or another slot.
-const FAILURES: [&str; 2] = ["batch.kubernetes.io/job-index-failure-count", "skiff.dev/failures"];
+const FAILURE_COUNT_ANNOTATIONS: [&str; 2] = ["batch.kubernetes.io/job-index-failure-count", "skiff.dev/failures"];
 
 /// A cached pod. Parts that many pods have in common are interned.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,12 +158,12 @@ struct ContainerJson {
 impl Status {
     /// `requested`: the value of the pod's lease annotation.
     fn lease(&self, requested: Option<&String>) -> Lease {
-        let confirms = |condition: &ConditionJson| {
+        let is_confirmation = |condition: &ConditionJson| {
             condition.kind == LEASED && condition.status == "True" && condition.message.as_ref() == requested
         };
         match requested {
             None => Lease::None,
-            Some(_) if self.conditions.iter().any(confirms) => Lease::Armed,
+            Some(_) if self.conditions.iter().any(is_confirmation) => Lease::Armed,
             Some(_) => Lease::Requested,
         }
     }
@@ -199,11 +199,11 @@ impl Status {
         if !is_terminal(&self.phase) {
             return None;
         }
-        let ended =
+        let terminated =
             || self.containers().filter_map(|container| Some((container, container.state.terminated.as_ref()?)));
         Some(Box::new(Termination {
-            at: ended().filter_map(|(_, termination)| termination.finished_at).max(),
-            exits: ended().map(|(container, exit)| (container.name.clone(), exit.exit_code)).collect(),
+            at: terminated().filter_map(|(_, termination)| termination.finished_at).max(),
+            exits: terminated().map(|(container, exit)| (container.name.clone(), exit.exit_code)).collect(),
             conditions: self
                 .conditions
                 .iter()
@@ -242,8 +242,10 @@ fn apply_pending_resize(spec: &mut PodSpec, status: &Status) {
     }
 }
 
-fn is_later(at: Option<Timestamp>, start: Option<Timestamp>) -> bool {
-    at.zip(start).is_some_and(|(at, start)| at.duration_since(start) > INITIAL_STATUS_WINDOW)
+fn is_after_initial_status(transition_time: Option<Timestamp>, start_time: Option<Timestamp>) -> bool {
+    transition_time
+        .zip(start_time)
+        .is_some_and(|(transition_time, start_time)| transition_time.duration_since(start_time) > INITIAL_STATUS_WINDOW)
 }
 
 fn is_terminal(phase: &str) -> bool {
@@ -257,17 +259,17 @@ impl Row for Pod {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: PodJson, rest: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> Pod {
+    fn new(json: PodJson, metadata: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> Pod {
         let PodJson { mut spec, mut status, .. } = json;
         let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
-        let has_condition = |kind: &str, wanted: &str| {
-            status.conditions.iter().any(|condition| condition.kind == kind && condition.status == wanted)
+        let has_condition = |kind: &str, expected: &str| {
+            status.conditions.iter().any(|condition| condition.kind == kind && condition.status == expected)
         };
         let condition = |kind: &str| {
-            status.conditions.iter().find(|condition| condition.kind == kind).map(|found| Condition {
-                holds: found.status == "True",
-                since: found.last_transition_time,
-                reason: non_empty(found.reason.clone()).map(|reason| shared.strings.intern(reason)),
+            status.conditions.iter().find(|condition| condition.kind == kind).map(|condition| Condition {
+                holds: condition.status == "True",
+                since: condition.last_transition_time,
+                reason: non_empty(condition.reason.clone()).map(|reason| shared.strings.intern(reason)),
             })
         };
 
@@ -277,29 +279,29 @@ impl Row for Pod {
         let writes_host_path = spec.take_mounts().iter().any(|mount| mount.writes_host_path(&volumes));
         apply_pending_resize(&mut spec, &status);
 
-        let spare_for = rest.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
+        let spare_for = metadata.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
         if spare_for.is_some() {
             // A spare may be gone in seconds, so it never preempts a running pod.
             spec.preemption_policy = Some("Never".into());
         }
 
         Pod {
-            has_completed: rest
+            has_completed: metadata
                 .annotations
                 .get(compose::RESTART)
                 .is_some_and(|policies| status.has_completed(policies)),
-            failover: rest.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
-            lease: status.lease(rest.annotations.get(LEASE)),
+            failover: metadata.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
+            lease: status.lease(metadata.annotations.get(LEASE)),
             spare_for,
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
             devices: devices::resolve_names(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),
-            labels: shared.labels.intern(rest.labels),
-            generation: rest.generation,
-            created: rest.creation_timestamp,
-            deleted: rest.deletion_timestamp.as_deref().and_then(skiff_types::meta::parse_time),
-            deletion_grace_seconds: rest.deletion_grace_period_seconds,
-            deletion_cost: rest.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
+            labels: shared.labels.intern(metadata.labels),
+            generation: metadata.generation,
+            created: metadata.creation_timestamp,
+            deleted: metadata.deletion_timestamp.as_deref().and_then(skiff_types::meta::parse_time),
+            deletion_grace_seconds: metadata.deletion_grace_period_seconds,
+            deletion_cost: metadata.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
             node: non_empty(spec.node_name.take()).map(|node| shared.strings.intern(node)),
             hostname: non_empty(spec.hostname.take()).map(String::into_boxed_str),
             spec: shared.specs.intern(spec),
@@ -307,10 +309,15 @@ impl Row for Pod {
             second_ip: non_empty(status.pod_ips.get(1).map(|second| second.ip.clone())).map(String::into_boxed_str),
             restarts: status.container_statuses.iter().map(|container| container.restart_count).max().unwrap_or(0),
             all_restarts: status.containers().map(|container| container.restart_count).fold(0, i32::saturating_add),
-            failures_before: FAILURES.iter().find_map(|name| rest.annotations.get(*name)?.parse().ok()).unwrap_or(0),
+            failures_before: FAILURE_COUNT_ANNOTATIONS
+                .iter()
+                .find_map(|name| metadata.annotations.get(*name)?.parse().ok())
+                .unwrap_or(0),
             end: status.end(),
             trouble: status.trouble().map(Box::new),
-            was_ready: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
+            was_ready: ready
+                .as_ref()
+                .is_some_and(|ready| ready.holds || is_after_initial_status(ready.since, status.start_time)),
             ready,
             disrupted,
             is_suspected: has_condition(SUSPECTED, "True"),

@@ -12,38 +12,38 @@ const SWEEP_MIN: usize = 64;
 
 /// Interns equal values. Unused ones are swept whenever the pool has doubled since the last sweep.
 #[derive(Debug)]
-pub(crate) struct Pool<T: ?Sized + Eq + Hash>(Mutex<Parts<T>>);
+pub(crate) struct Pool<T: ?Sized + Eq + Hash>(Mutex<PoolState<T>>);
 
 #[derive(Debug)]
-struct Parts<T: ?Sized> {
+struct PoolState<T: ?Sized> {
     interned: HashSet<Arc<T>>,
-    sweep_at: usize,
+    sweep_threshold: usize,
 }
 
 impl<T: ?Sized + Eq + Hash> Default for Pool<T> {
     fn default() -> Self {
-        Pool(Mutex::new(Parts { interned: HashSet::new(), sweep_at: SWEEP_MIN }))
+        Pool(Mutex::new(PoolState { interned: HashSet::new(), sweep_threshold: SWEEP_MIN }))
     }
 }
 
 impl<T: ?Sized + Eq + Hash> Pool<T> {
     /// Returns the shared copy of a value.
-    pub fn intern(&self, part: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
-        let mut parts = self.0.lock();
-        if let Some(known) = parts.interned.get(part.borrow()) {
-            return known.clone();
+    pub fn intern(&self, value: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
+        let mut state = self.0.lock();
+        if let Some(existing) = state.interned.get(value.borrow()) {
+            return existing.clone();
         }
 
-        if parts.interned.len() >= parts.sweep_at {
-            parts.interned.retain(|part| Arc::strong_count(part) > 1);
-            parts.sweep_at = SWEEP_MIN.max(parts.interned.len() * 2);
-            let capacity = parts.sweep_at;
-            parts.interned.shrink_to(capacity);
+        if state.interned.len() >= state.sweep_threshold {
+            state.interned.retain(|value| Arc::strong_count(value) > 1);
+            state.sweep_threshold = SWEEP_MIN.max(state.interned.len() * 2);
+            let capacity = state.sweep_threshold;
+            state.interned.shrink_to(capacity);
         }
 
-        let part = part.into();
-        parts.interned.insert(part.clone());
-        part
+        let value = value.into();
+        state.interned.insert(value.clone());
+        value
     }
 }
 

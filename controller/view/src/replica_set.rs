@@ -43,9 +43,9 @@ impl Row for ReplicaSet {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: SetJson, rest: Metadata, context: RowContext<'_>) -> ReplicaSet {
+    fn new(json: SetJson, metadata: Metadata, context: RowContext<'_>) -> ReplicaSet {
         ReplicaSet {
-            packed: Packed::of(rest.labels, context),
+            packed: Packed::of(metadata.labels, context),
             replicas: json.spec.replicas.unwrap_or(1),
             selector: LabelSelector::from_json(&json.spec.selector).unwrap_or_else(|_| LabelSelector::nothing()),
         }

@@ -14,8 +14,8 @@ pub(crate) trait Row: Sized {
     /// Extracts the metadata for the identity.
     fn metadata(json: &mut Self::Json) -> Metadata;
 
-    /// Builds the row. `rest` is the metadata that the identity did not take.
-    fn new(json: Self::Json, rest: Metadata, context: RowContext<'_>) -> Self;
+    /// Builds the row. `metadata` has the fields that the identity did not take.
+    fn new(json: Self::Json, metadata: Metadata, context: RowContext<'_>) -> Self;
 }
 
 /// The inputs for building a row, apart from the decoded JSON.

@@ -117,24 +117,24 @@ impl Row for Secret {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: SecretJson, rest: Metadata, RowContext { identity, .. }: RowContext<'_>) -> Secret {
+    fn new(json: SecretJson, metadata: Metadata, RowContext { identity, .. }: RowContext<'_>) -> Secret {
         let text =
             |entry: Option<ByteString>| entry.and_then(|bytes| String::from_utf8(bytes.0).ok()).unwrap_or_default();
         let annotation = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
-        let is_pair =
+        let is_key_pair =
             text(json.data.certificate).contains("CERTIFICATE-----") && text(json.data.key).contains("KEY-----");
 
         let purpose = match json.kind.as_str() {
             "bootstrap.kubernetes.io/token" => Purpose::Join { expires: parse_time(&text(json.data.expiration)) },
             "kubernetes.io/service-account-token" => Purpose::Account(Box::new(Credential {
-                account: annotation(&rest.annotations, "kubernetes.io/service-account.name"),
-                account_uid: annotation(&rest.annotations, "kubernetes.io/service-account.uid"),
+                account: annotation(&metadata.annotations, "kubernetes.io/service-account.name"),
+                account_uid: annotation(&metadata.annotations, "kubernetes.io/service-account.uid"),
                 namespace: text(json.data.namespace),
                 ca: text(json.data.ca),
                 has_token: json.data.token.is_some_and(|token| !token.0.is_empty()),
             })),
             Secret::CHALLENGES => Purpose::Challenges(text(json.data.token).into()),
-            _ if is_pair => Purpose::Certificate,
+            _ if is_key_pair => Purpose::Certificate,
             _ => Purpose::Other,
         };
         Secret { identity, purpose }
@@ -158,7 +158,7 @@ impl Row for Event {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: EventJson, rest: Metadata, RowContext { identity, .. }: RowContext<'_>) -> Event {
-        Event { identity, last: json.last_timestamp.or(rest.creation_timestamp) }
+    fn new(json: EventJson, metadata: Metadata, RowContext { identity, .. }: RowContext<'_>) -> Event {
+        Event { identity, last: json.last_timestamp.or(metadata.creation_timestamp) }
     }
 }

@@ -52,9 +52,9 @@ impl<T> Table<T> {
 
     /// The objects of one namespace.
     pub fn namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<T>)> {
-        let first = Key::new(namespace, "");
-        let from = self.0.range::<_, Key>((Bound::Included(&first), Bound::Unbounded));
-        from.map(|(key, object)| (&**key, object)).take_while(move |(key, _)| key.namespace == namespace)
+        let first_key = Key::new(namespace, "");
+        let range = self.0.range::<_, Key>((Bound::Included(&first_key), Bound::Unbounded));
+        range.map(|(key, object)| (&**key, object)).take_while(move |(key, _)| key.namespace == namespace)
     }
 }
 

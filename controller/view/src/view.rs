@@ -177,11 +177,11 @@ impl View {
         let shared = self.shared.clone();
         let location = Location { resource: shared.resources.intern(resource.clone()), key: Arc::new(key.clone()) };
         let is_resource = |group: &str, plural: &str| resource.group == group && resource.plural == plural;
-        let pod = is_resource("", "pods").then(|| self.pods.get(key).cloned()).flatten();
-        let slice =
+        let old_pod = is_resource("", "pods").then(|| self.pods.get(key).cloned()).flatten();
+        let old_slice =
             is_resource("discovery.k8s.io", "endpointslices").then(|| self.endpoint_slices.get(key).cloned()).flatten();
 
-        let read = match (json, self.table(resource)) {
+        let decoded = match (json, self.table(resource)) {
             (None, table) => {
                 if let Some(table) = table {
                     table.remove(key);
@@ -192,13 +192,13 @@ impl View {
             (Some(json), None) => Some(Identity::read(&location, json, &shared).map(Arc::new)),
         };
 
-        let mut unreadable = None;
-        let after = read.map(|read| {
-            read.unwrap_or_else(|error| {
-                unreadable = Some(error);
+        let mut decode_error = None;
+        let after = decoded.map(|decoded| {
+            decoded.unwrap_or_else(|error| {
+                decode_error = Some(error);
                 // Retain the last known identity, so its dependents are not garbage collected.
-                let known = self.identities.at(resource, key).cloned();
-                known.unwrap_or_else(|| Arc::new(Identity::unknown(&location)))
+                let previous = self.identities.at(resource, key).cloned();
+                previous.unwrap_or_else(|| Arc::new(Identity::unknown(&location)))
             })
         });
 
@@ -211,16 +211,16 @@ impl View {
 
         if is_resource("", "pods") {
             let new = self.pods.get(key).cloned();
-            change.nodes = [&pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
-            self.indexes.pod(&location.key, pod.as_deref(), new.as_deref());
-            change.labels_before = pod.map(|pod| pod.labels.clone());
+            change.nodes = [&old_pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
+            self.indexes.pod(&location.key, old_pod.as_deref(), new.as_deref());
+            change.labels_before = old_pod.map(|pod| pod.labels.clone());
         } else if is_resource("discovery.k8s.io", "endpointslices") {
             let new = self.endpoint_slices.get(key).cloned();
-            let labels = [&slice, &new].map(|slice| slice.as_ref().map(|slice| &*slice.labels));
+            let labels = [&old_slice, &new].map(|slice| slice.as_ref().map(|slice| &*slice.labels));
             self.indexes.slice(&location.key, labels[0], labels[1]);
         }
 
-        match unreadable {
+        match decode_error {
             None => Ok(change),
             Some(error) => Err(Unreadable { change: Box::new(change), error }),
         }
@@ -236,8 +236,8 @@ impl View {
     pub fn set_kinds(&mut self, kinds: Arc<ServedKinds>) {
         let is_served =
             |identity: &Identity| kinds.stored(&identity.resource.group, &identity.resource.plural).is_some();
-        let left: Vec<_> = self.identities.all().filter(|identity| !is_served(identity)).cloned().collect();
-        for identity in left {
+        let unserved: Vec<_> = self.identities.all().filter(|identity| !is_served(identity)).cloned().collect();
+        for identity in unserved {
             if let Some(table) = self.table(&identity.resource) {
                 table.remove(&identity.key);
             }
@@ -288,14 +288,14 @@ impl View {
 
     /// The pods that use a PVC.
     pub fn pods_with_claim<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        let found: Vec<_> = self.indexes.pods_by_claim.find(&by_name(&claim.namespace, &claim.name)).collect();
-        self.pods_by_key(found.into_iter())
+        let keys: Vec<_> = self.indexes.pods_by_claim.find(&by_name(&claim.namespace, &claim.name)).collect();
+        self.pods_by_key(keys.into_iter())
     }
 
     /// The pods that use a ResourceClaim.
     pub fn pods_with_devices<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        let found: Vec<_> = self.indexes.pods_by_devices.find(&by_name(&claim.namespace, &claim.name)).collect();
-        self.pods_by_key(found.into_iter())
+        let keys: Vec<_> = self.indexes.pods_by_devices.find(&by_name(&claim.namespace, &claim.name)).collect();
+        self.pods_by_key(keys.into_iter())
     }
 
     /// The pods in a namespace that have all these labels, in order. An empty set matches none, like a Service without
@@ -305,9 +305,10 @@ impl View {
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        let first = labels.iter().next().map(|(label, value)| by_label(namespace, label, value));
-        let candidates =
-            first.into_iter().flat_map(|index_key| self.indexes.pods_by_label.find(&index_key).collect::<Vec<_>>());
+        let first_label_key = labels.iter().next().map(|(label, value)| by_label(namespace, label, value));
+        let candidates = first_label_key
+            .into_iter()
+            .flat_map(|index_key| self.indexes.pods_by_label.find(&index_key).collect::<Vec<_>>());
         self.pods_by_key(candidates).filter(|(_, pod)| {
             let has_label = |(label, value)| pod.labels.get(label) == Some(value);
             labels.iter().all(has_label)
