@@ -31,10 +31,10 @@ pub(crate) fn to_new(object: &mut Value) {
     rename(object, |key| NAMES.iter().find(|(core, _)| *core == key).map(|(_, new)| *new));
 }
 
-fn rename(object: &mut Value, name: impl Fn(&str) -> Option<&'static str>) {
+fn rename(object: &mut Value, new_name: impl Fn(&str) -> Option<&'static str>) {
     if let Some(map) = object.as_object_mut() {
         let old: Map = std::mem::take(map);
-        map.extend(old.into_iter().map(|(key, value)| (name(&key).map_or(key, str::to_string), value)));
+        map.extend(old.into_iter().map(|(key, value)| (new_name(&key).map_or(key, str::to_string), value)));
     }
 }
 
@@ -79,8 +79,8 @@ pub(crate) fn stored_fields() -> Vec<&'static str> {
 pub(crate) fn field(object: &Value, field: &str) -> String {
     let member = ["involvedObject.", "regarding."].iter().find_map(|prefix| field.strip_prefix(prefix));
     if let Some(member) = member {
-        let outer = if object.get("involvedObject").is_some() { "involvedObject" } else { "regarding" };
-        return meta::str_at(object, &[outer, member]).to_string();
+        let reference = if object.get("involvedObject").is_some() { "involvedObject" } else { "regarding" };
+        return meta::str_at(object, &[reference, member]).to_string();
     }
     match field {
         "source" => {
@@ -93,8 +93,8 @@ pub(crate) fn field(object: &Value, field: &str) -> String {
 }
 
 fn either(object: &Value, path: &[&str], other_path: &[&str]) -> String {
-    let found = meta::str_at(object, path);
-    if found.is_empty() { meta::str_at(object, other_path).to_string() } else { found.to_string() }
+    let text = meta::str_at(object, path);
+    if text.is_empty() { meta::str_at(object, other_path).to_string() } else { text.to_string() }
 }
 
 fn reporter(event: &Value) -> String {
@@ -120,8 +120,8 @@ pub(crate) fn columns() -> Vec<Column> {
 pub(crate) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     // The event may be stored in either form.
     let either = |preferred: &[&str], fallback: &[&str]| {
-        let found = meta::str_at(object, preferred);
-        if found.is_empty() { meta::str_at(object, fallback) } else { found }.to_string()
+        let text = meta::str_at(object, preferred);
+        if text.is_empty() { meta::str_at(object, fallback) } else { text }.to_string()
     };
     let age_at = |path: &[&str]| since(object, path, now);
     let first_age = |old: &str, new: &str| {

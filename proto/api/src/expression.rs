@@ -73,18 +73,18 @@ impl ExpressionInput {
 
 impl ResultType {
     /// The error for an expression of the wrong type.
-    fn mismatch(self, found: &Type<'_>) -> Option<String> {
-        let (is_right, wanted) = match (self, found) {
+    fn mismatch(self, actual: &Type<'_>) -> Option<String> {
+        let (is_match, expected) = match (self, actual) {
             (_, Type::Dyn) => (true, ""),
-            (ResultType::Bool, found) => (*found == Type::Bool, "bool"),
-            (ResultType::String, found) => (*found == Type::String, "string"),
+            (ResultType::Bool, actual) => (*actual == Type::Bool, "bool"),
+            (ResultType::String, actual) => (*actual == Type::String, "string"),
             (ResultType::Strings, Type::String | Type::Null) => (true, ""),
             (ResultType::Strings, Type::List(item)) => {
                 (matches!(**item, Type::String | Type::Dyn | Type::Null), "list(string)")
             }
             (ResultType::Strings, _) => (false, "string or list(string)"),
         };
-        (!is_right).then(|| format!("must evaluate to {wanted} but got {found}"))
+        (!is_match).then(|| format!("must evaluate to {expected} but got {actual}"))
     }
 }
 
@@ -98,9 +98,10 @@ impl Expression {
         input_kind: ExpressionInput,
         result_type: ResultType,
     ) -> Result<Expression, ExpressionError> {
-        let names = vec![(input_kind.name().to_owned(), input_kind.kind())];
-        let (program, found) = compile_typed(text, &names).map_err(|reason| format!("compilation failed: {reason}"))?;
-        match result_type.mismatch(&found) {
+        let declarations = vec![(input_kind.name().to_owned(), input_kind.kind())];
+        let (program, actual_type) =
+            compile_typed(text, &declarations).map_err(|reason| format!("compilation failed: {reason}"))?;
+        match result_type.mismatch(&actual_type) {
             Some(reason) => Err(reason.into()),
             None => Ok(Expression { text: text.to_owned(), program, input_kind }),
         }
@@ -121,9 +122,9 @@ impl Expression {
     pub fn uses_claim(&self, claim: &str) -> bool {
         let ends_word =
             |rest: &str| !rest.starts_with(|character: char| character.is_ascii_alphanumeric() || character == '_');
-        ["claims.", "claims.?"].iter().any(|before| {
-            let name = format!("{before}{claim}");
-            self.text.match_indices(&name).any(|(at, _)| ends_word(&self.text[at + name.len()..]))
+        ["claims.", "claims.?"].iter().any(|prefix| {
+            let name = format!("{prefix}{claim}");
+            self.text.match_indices(&name).any(|(index, _)| ends_word(&self.text[index + name.len()..]))
         })
     }
 }

@@ -60,12 +60,12 @@ pub struct FieldError {
     pub value: Value,
     pub detail: String,
     /// The value is not shown in messages.
-    hidden: bool,
+    is_hidden: bool,
 }
 
 impl FieldError {
     fn new(kind: FieldErrorKind, field: impl Into<String>, value: Value, detail: impl Into<String>) -> Self {
-        FieldError { kind, field: field.into(), value, detail: detail.into(), hidden: false }
+        FieldError { kind, field: field.into(), value, detail: detail.into(), is_hidden: false }
     }
     pub fn invalid(field: impl Into<String>, value: impl Into<Value>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Invalid, field, value.into(), detail)
@@ -91,11 +91,11 @@ impl FieldError {
     /// A CEL rule violation. Scalar values are shown, but objects and lists are not.
     pub(crate) fn from_rule(kind: FieldErrorKind, field: String, value: &Value, detail: String) -> Self {
         let is_hidden = value.is_object() || value.is_array();
-        FieldError { hidden: is_hidden, ..Self::new(kind, field, value.clone(), detail) }
+        FieldError { is_hidden, ..Self::new(kind, field, value.clone(), detail) }
     }
     /// An invalid value that is too large, or not useful, to show.
     pub fn invalid_without_value(field: impl Into<String>, detail: impl Into<String>) -> Self {
-        FieldError { hidden: true, ..Self::new(FieldErrorKind::Invalid, field, Value::Null, detail) }
+        FieldError { is_hidden: true, ..Self::new(FieldErrorKind::Invalid, field, Value::Null, detail) }
     }
     /// `supported` is shown in the order given; upstream sorts the sets it takes them from.
     pub fn not_supported(field: impl Into<String>, value: impl Into<Value>, supported: &[&str]) -> Self {
@@ -119,8 +119,8 @@ impl FieldError {
 
     /// The message without the field.
     pub fn body(&self) -> String {
-        let head = self.kind.text();
-        let shows_value = !self.hidden
+        let prefix = self.kind.text();
+        let shows_value = !self.is_hidden
             && !matches!(
                 self.kind,
                 FieldErrorKind::Required
@@ -129,10 +129,10 @@ impl FieldError {
                     | FieldErrorKind::Internal
             );
 
-        let mut text = head.to_string();
+        let mut text = prefix.to_string();
         if shows_value {
             text.push_str(": ");
-            text.push_str(&shown(&self.value));
+            text.push_str(&format_value(&self.value));
         }
         if !self.detail.is_empty() {
             text.push_str(": ");
@@ -152,7 +152,7 @@ impl FieldError {
 }
 
 /// Formats a value for a message: strings with Go quoting, objects and lists as JSON.
-fn shown(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => go_quote(text),
         Value::Null => "null".into(),

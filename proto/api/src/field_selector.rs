@@ -37,11 +37,11 @@ impl FieldSelector {
 
     /// Parses `text` without checking fields against a kind. Returns `None` on a syntax error.
     pub fn read(text: &str) -> Option<Self> {
-        let read = |part: String| {
+        let parse_term = |part: String| {
             let (field, value, negated) = term(&part)?;
             Some(Term { field: field.to_string(), value: unescape(value).ok()?, negated })
         };
-        Some(FieldSelector { terms: split(text).into_iter().map(read).collect::<Option<_>>()? })
+        Some(FieldSelector { terms: split(text).into_iter().map(parse_term).collect::<Option<_>>()? })
     }
 
     /// Adds an equality term.
@@ -89,13 +89,13 @@ fn split(text: &str) -> Vec<String> {
 
 /// Parses a term into field, value and negation flag.
 fn term(part: &str) -> Option<(&str, &str, bool)> {
-    for (at, _) in part.char_indices() {
-        let rest = &part[at..];
+    for (index, _) in part.char_indices() {
+        let rest = &part[index..];
         if let Some(value) = rest.strip_prefix("!=") {
-            return Some((&part[..at], value, true));
+            return Some((&part[..index], value, true));
         }
         if let Some(value) = rest.strip_prefix("==").or_else(|| rest.strip_prefix('=')) {
-            return Some((&part[..at], value, false));
+            return Some((&part[..index], value, false));
         }
     }
     None
@@ -129,8 +129,8 @@ fn check(kind: &Kind, field: &str) -> Result<(), Status> {
         Some(_) => Err(Status::bad_request(format!("field label not supported: {field}"))),
         None if field == "metadata.namespace" => Ok(()),
         None => {
-            let known = "only \"metadata.name\", \"metadata.namespace\"";
-            Err(Status::bad_request(format!("\"{field}\" is not a known field selector: {known}")))
+            let hint = "only \"metadata.name\", \"metadata.namespace\"";
+            Err(Status::bad_request(format!("\"{field}\" is not a known field selector: {hint}")))
         }
     }
 }

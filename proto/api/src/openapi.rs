@@ -22,39 +22,39 @@ pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
 pub fn document(group_version: &str, registry: &Registry, dialect: Dialect) -> Value {
     let publisher = Publisher { registry, descriptions: descriptions() };
     let mut schemas: BTreeMap<String, Value> = BTreeMap::new();
-    let mut wanted: Vec<&TypeDef> = Vec::new();
-    let mut of_subresources: Vec<Arc<Kind>> = Vec::new();
+    let mut pending_types: Vec<&TypeDef> = Vec::new();
+    let mut subresource_kinds: Vec<Arc<Kind>> = Vec::new();
 
     for kind in registry.served().iter().filter(|kind| kind.api_version() == group_version) {
         match &kind.schema {
             registry::Schema::Document(document) => {
                 schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema(), dialect));
-                wanted.extend(Schema::by_name("meta.v1.ObjectMeta"));
+                pending_types.extend(Schema::by_name("meta.v1.ObjectMeta"));
             }
-            registry::Schema::BuiltIn(def) => wanted.push(def),
+            registry::Schema::BuiltIn(def) => pending_types.push(def),
             registry::Schema::Any => {
-                schemas.insert(kind.openapi_name(), publisher.of_kind(kind, &TypeDef::any()));
+                schemas.insert(kind.openapi_name(), publisher.schema_for_kind(kind, &TypeDef::any()));
             }
         }
         if kind.has_verb("list") {
             schemas.insert(list_name(kind), list_schema(kind));
-            wanted.extend(Schema::by_name("meta.v1.ListMeta"));
+            pending_types.extend(Schema::by_name("meta.v1.ListMeta"));
         }
-        for sub in &kind.subresources {
-            let group = if sub.group.is_empty() { &kind.group } else { &sub.group };
-            let version = if sub.version.is_empty() { &kind.version } else { &sub.version };
-            of_subresources.extend(registry.for_subresource(group, version, &sub.kind));
+        for subresource in &kind.subresources {
+            let group = if subresource.group.is_empty() { &kind.group } else { &subresource.group };
+            let version = if subresource.version.is_empty() { &kind.version } else { &subresource.version };
+            subresource_kinds.extend(registry.for_subresource(group, version, &subresource.kind));
         }
     }
-    wanted.extend(of_subresources.iter().filter_map(|kind| built_in(kind)));
-    wanted.extend(["meta.v1.DeleteOptions", "meta.v1.Status"].iter().filter_map(|name| Schema::by_name(name)));
+    pending_types.extend(subresource_kinds.iter().filter_map(|kind| built_in(kind)));
+    pending_types.extend(["meta.v1.DeleteOptions", "meta.v1.Status"].iter().filter_map(|name| Schema::by_name(name)));
 
     let mut seen: BTreeSet<&str> = BTreeSet::new();
-    while let Some(def) = wanted.pop() {
+    while let Some(def) = pending_types.pop() {
         if seen.insert(&def.name) {
-            schemas.insert(schema::full_name(&def.name), publisher.of_type(def));
+            schemas.insert(schema::full_name(&def.name), publisher.schema_for_type(def));
             for field in &def.fields {
-                references(&field.shape, &mut wanted);
+                collect_references(&field.shape, &mut pending_types);
             }
         }
     }
@@ -95,11 +95,11 @@ fn mark_kind(schema: &mut Value, kind: &Kind, name: &str) {
 }
 
 /// Collects the types that a shape references.
-fn references<'a>(shape: &'a Shape, found: &mut Vec<&'a TypeDef>) {
+fn collect_references<'a>(shape: &'a Shape, types: &mut Vec<&'a TypeDef>) {
     match shape {
-        Shape::Object(def) => found.push(def.get()),
-        Shape::List(list) => references(&list.item, found),
-        Shape::Map(map) => references(&map.value, found),
+        Shape::Object(def) => types.push(def.get()),
+        Shape::List(list) => collect_references(&list.item, types),
+        Shape::Map(map) => collect_references(&map.value, types),
         _ => {}
     }
 }
@@ -121,15 +121,15 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    fn of_type(&self, def: &TypeDef) -> Value {
+    fn schema_for_type(&self, def: &TypeDef) -> Value {
         let has_schema = |kind: &&Arc<Kind>| built_in(kind).is_some_and(|schema| std::ptr::eq(schema, def));
         match self.registry.served().iter().find(has_schema) {
-            Some(kind) => self.of_kind(kind, def),
+            Some(kind) => self.schema_for_kind(kind, def),
             None => type_schema(def, &self.descriptions),
         }
     }
 
-    fn of_kind(&self, kind: &Kind, def: &TypeDef) -> Value {
+    fn schema_for_kind(&self, kind: &Kind, def: &TypeDef) -> Value {
         let mut schema = type_schema(def, &self.descriptions);
         schema["x-kubernetes-group-version-kind"] = json!([gvk(kind, &kind.kind)]);
         schema
@@ -214,9 +214,10 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
     // "Any" normally means any object, but CRD defaults and examples may also be lists or scalars, which kubectl
     // validates in a List.
     if def.name.ends_with("JSONSchemaProps") {
-        let places = ["", "/items", "/additionalProperties"];
-        let untyped_pointer = places.into_iter().find(|at| schema.pointer(at) == Some(&shape_schema(&Shape::Any)));
-        if let Some(untyped) = untyped_pointer.and_then(|at| schema.pointer_mut(at)) {
+        let pointers = ["", "/items", "/additionalProperties"];
+        let untyped_pointer =
+            pointers.into_iter().find(|pointer| schema.pointer(pointer) == Some(&shape_schema(&Shape::Any)));
+        if let Some(untyped) = untyped_pointer.and_then(|pointer| schema.pointer_mut(pointer)) {
             *untyped = json!({});
         }
     }
@@ -236,9 +237,8 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
     };
 
     // A `$ref` cannot have siblings, so wrap it in `allOf`.
-    if schema.get("$ref").is_some()
-        && (!description.is_empty() || default.is_some() || field.retain_keys || field.replaces)
-    {
+    let has_siblings = !description.is_empty() || default.is_some() || field.retain_keys || field.replaces;
+    if schema.get("$ref").is_some() && has_siblings {
         schema = json!({"allOf": [schema]});
     }
     if !description.is_empty() {
@@ -248,8 +248,9 @@ fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>
         schema["default"] = default;
     }
     if field.retain_keys {
-        let merges = schema.get("x-kubernetes-patch-strategy").is_some();
-        schema["x-kubernetes-patch-strategy"] = if merges { "merge,retainKeys" } else { "retainKeys" }.into();
+        let has_merge_strategy = schema.get("x-kubernetes-patch-strategy").is_some();
+        schema["x-kubernetes-patch-strategy"] =
+            if has_merge_strategy { "merge,retainKeys" } else { "retainKeys" }.into();
     }
     if field.replaces {
         schema["x-kubernetes-patch-strategy"] = "replace".into();
@@ -417,7 +418,7 @@ mod tests {
             let fields = def.fields.iter().map(|field| format!("{}.{}", def.name, field.name));
             let all = std::iter::once(def.name.to_string()).chain(fields);
             missing.extend(all.filter(|key| !words.contains_key(key.as_str())));
-            def.fields.iter().for_each(|field| references(&field.shape, &mut wanted));
+            def.fields.iter().for_each(|field| collect_references(&field.shape, &mut wanted));
         }
         assert!(seen.len() > 450, "{} types", seen.len());
         assert!(missing.is_empty(), "{missing:?}");

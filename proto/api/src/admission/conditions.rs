@@ -79,15 +79,15 @@ pub enum MatchOutcome {
 impl Conditions {
     /// Reads the `matchConditions` of a webhook.
     pub fn read(conditions: &[Value]) -> Conditions {
-        Conditions::over(conditions, &webhook_declarations())
+        Conditions::compile_with(conditions, &webhook_declarations())
     }
 
     /// Compiles conditions with a policy's variables.
-    pub(super) fn over(conditions: &[Value], names: &Declarations<'_>) -> Conditions {
+    pub(super) fn compile_with(conditions: &[Value], declarations: &Declarations<'_>) -> Conditions {
         let text = |condition: &Value, key: &str| condition[key].as_str().unwrap_or_default().to_string();
         let compile = |condition: &Value| {
             let expression = text(condition, "expression");
-            let program = compile_typed(&expression, names).map(|(program, _)| program);
+            let program = compile_typed(&expression, declarations).map(|(program, _)| program);
             Condition { name: text(condition, "name"), program, text: expression }
         };
         Conditions(conditions.iter().map(compile).collect())
@@ -106,7 +106,7 @@ impl Conditions {
         admission_scope.0.reset_budget(CONDITIONS_UNITS);
         let mut failures = Vec::new();
         for condition in &self.0 {
-            match evaluated(&condition.program, &condition.text, &admission_scope.0) {
+            match evaluate_expression(&condition.program, &condition.text, &admission_scope.0) {
                 Ok(EvalResult::Bool(true)) => {}
                 Ok(EvalResult::Bool(false)) => return MatchOutcome::NoMatch(condition.name.clone()),
                 Ok(_) => failures.push(format!("expression '{}' must evaluate to bool", condition.text)),
@@ -126,17 +126,17 @@ impl Conditions {
 }
 
 /// Evaluates an expression. Errors use upstream's wording.
-pub(super) fn evaluated(
+pub(super) fn evaluate_expression(
     program: &Result<Program, String>,
     text: &str,
     scope: &Scope<'_>,
 ) -> Result<EvalResult, String> {
     let program = program.as_ref().map_err(|reason| format!("compilation error: compilation failed: {reason}"))?;
-    program.run(scope).map_err(|reason| failed(text, reason))
+    program.run(scope).map_err(|reason| evaluation_error(text, reason))
 }
 
 /// Formats an evaluation error with its expression, unless the cost budget was exhausted.
-pub(super) fn failed(text: &str, reason: String) -> String {
+pub(super) fn evaluation_error(text: &str, reason: String) -> String {
     if reason == crate::cel::BUDGET_EXHAUSTED {
         reason
     } else {

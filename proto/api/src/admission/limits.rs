@@ -28,9 +28,9 @@ pub fn fill(pod: &mut Value, range: &Value) {
         for container in containers.into_iter().flatten() {
             let name = meta::str_at(container, &["name"]).to_string();
             for (key, defaults, noun) in [("requests", &requests, "request"), ("limits", &limits, "limit")] {
-                let filled = fill_amounts(container, key, defaults);
-                if !filled.is_empty() {
-                    notes.push(format!("{} {noun} for {role} {name}", filled.join(", ")));
+                let defaulted = fill_amounts(container, key, defaults);
+                if !defaulted.is_empty() {
+                    notes.push(format!("{} {noun} for {role} {name}", defaulted.join(", ")));
                 }
             }
         }
@@ -53,11 +53,11 @@ fn fill_amounts(container: &mut Value, key: &str, defaults: &Map) -> Vec<String>
         return Vec::new();
     }
 
-    for holder in [&[][..], &[key][..]] {
+    for path in [&[][..], &[key][..]] {
         let resources = &mut container["resources"];
-        let place = holder.iter().fold(resources, |at, key| &mut at[*key]);
-        if !place.is_object() {
-            *place = json!({});
+        let target = path.iter().fold(resources, |parent, key| &mut parent[*key]);
+        if !target.is_object() {
+            *target = json!({});
         }
     }
 
@@ -69,16 +69,16 @@ fn fill_amounts(container: &mut Value, key: &str, defaults: &Map) -> Vec<String>
 
 /// The violations of `range` by a pod or PVC.
 pub fn violations(object: &Value, range: &Value) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     if meta::kind(object) == "PersistentVolumeClaim" {
         let resources = meta::at(object, &["spec", "resources"]).unwrap_or(&Value::Null);
         let requests = amounts(resources, "requests");
         for item in items(range, "PersistentVolumeClaim") {
             let bounds = Bounds { kind: "PersistentVolumeClaim", requests: &requests, limits: &Amounts::new() };
-            bounds.min(item, &mut found);
-            bounds.max_request(item, &mut found);
+            bounds.min(item, &mut violations);
+            bounds.max_request(item, &mut violations);
         }
-        return found;
+        return violations;
     }
 
     for item in meta::list_at(range, &["spec", "limits"]) {
@@ -89,19 +89,19 @@ pub fn violations(object: &Value, range: &Value) -> Vec<String> {
                         let resources = container.get("resources").unwrap_or(&Value::Null);
                         let requests = amounts(resources, "requests");
                         let limits = amounts(resources, "limits");
-                        Bounds { kind: "Container", requests: &requests, limits: &limits }.check(item, &mut found);
+                        Bounds { kind: "Container", requests: &requests, limits: &limits }.check(item, &mut violations);
                     }
                 }
             }
             "Pod" => {
                 let requests = pod_total(object, "requests");
                 let limits = pod_total(object, "limits");
-                Bounds { kind: "Pod", requests: &requests, limits: &limits }.check(item, &mut found);
+                Bounds { kind: "Pod", requests: &requests, limits: &limits }.check(item, &mut violations);
             }
             _ => {}
         }
     }
-    found
+    violations
 }
 
 /// One object's requests and limits, to check against a LimitRange item.
@@ -112,65 +112,65 @@ struct Bounds<'a> {
 }
 
 impl Bounds<'_> {
-    fn check(&self, item: &Value, found: &mut Vec<String>) {
-        self.min(item, found);
-        self.max(item, found);
-        self.ratio(item, found);
+    fn check(&self, item: &Value, violations: &mut Vec<String>) {
+        self.min(item, violations);
+        self.max(item, violations);
+        self.ratio(item, violations);
     }
 
-    fn min(&self, item: &Value, found: &mut Vec<String>) {
+    fn min(&self, item: &Value, violations: &mut Vec<String>) {
         for (name, min) in amounts(item, "min") {
-            let head = format!("minimum {name} usage per {} is {min}", self.kind);
+            let prefix = format!("minimum {name} usage per {} is {min}", self.kind);
             match self.requests.get(&name) {
-                None => found.push(format!("{head}.  No request is specified")),
-                Some(request) if *request < min => found.push(format!("{head}, but request is {request}")),
+                None => violations.push(format!("{prefix}.  No request is specified")),
+                Some(request) if *request < min => violations.push(format!("{prefix}, but request is {request}")),
                 Some(_) => match self.limits.get(&name) {
-                    Some(limit) if *limit < min => found.push(format!("{head}, but limit is {limit}")),
+                    Some(limit) if *limit < min => violations.push(format!("{prefix}, but limit is {limit}")),
                     _ => {}
                 },
             }
         }
     }
 
-    fn max(&self, item: &Value, found: &mut Vec<String>) {
+    fn max(&self, item: &Value, violations: &mut Vec<String>) {
         for (name, max) in amounts(item, "max") {
-            let head = format!("maximum {name} usage per {} is {max}", self.kind);
+            let prefix = format!("maximum {name} usage per {} is {max}", self.kind);
             match self.limits.get(&name) {
-                None => found.push(format!("{head}.  No limit is specified")),
-                Some(limit) if *limit > max => found.push(format!("{head}, but limit is {limit}")),
+                None => violations.push(format!("{prefix}.  No limit is specified")),
+                Some(limit) if *limit > max => violations.push(format!("{prefix}, but limit is {limit}")),
                 Some(_) => match self.requests.get(&name) {
-                    Some(request) if *request > max => found.push(format!("{head}, but request is {request}")),
+                    Some(request) if *request > max => violations.push(format!("{prefix}, but request is {request}")),
                     _ => {}
                 },
             }
         }
     }
 
-    fn max_request(&self, item: &Value, found: &mut Vec<String>) {
+    fn max_request(&self, item: &Value, violations: &mut Vec<String>) {
         for (name, max) in amounts(item, "max") {
-            let head = format!("maximum {name} usage per {} is {max}", self.kind);
+            let prefix = format!("maximum {name} usage per {} is {max}", self.kind);
             match self.requests.get(&name) {
-                None => found.push(format!("{head}.  No request is specified")),
-                Some(request) if *request > max => found.push(format!("{head}, but request is {request}")),
+                None => violations.push(format!("{prefix}.  No request is specified")),
+                Some(request) if *request > max => violations.push(format!("{prefix}, but request is {request}")),
                 Some(_) => {}
             }
         }
     }
 
-    fn ratio(&self, item: &Value, found: &mut Vec<String>) {
-        for (name, most) in amounts(item, "maxLimitRequestRatio") {
-            let head = format!("{name} max limit to request ratio per {} is {most}", self.kind);
+    fn ratio(&self, item: &Value, violations: &mut Vec<String>) {
+        for (name, max_ratio) in amounts(item, "maxLimitRequestRatio") {
+            let prefix = format!("{name} max limit to request ratio per {} is {max_ratio}", self.kind);
             let Some(request) = self.requests.get(&name).filter(|request| !request.is_zero()) else {
-                found.push(format!("{head}, but no request is specified or request is 0"));
+                violations.push(format!("{prefix}, but no request is specified or request is 0"));
                 continue;
             };
             let Some(limit) = self.limits.get(&name).filter(|limit| !limit.is_zero()) else {
-                found.push(format!("{head}, but no limit is specified or limit is 0"));
+                violations.push(format!("{prefix}, but no limit is specified or limit is 0"));
                 continue;
             };
             let ratio = limit.ratio(request);
-            if ratio > most.milli_value() as f64 / 1000.0 {
-                found.push(format!("{head}, but provided ratio is {ratio:.6}"));
+            if ratio > max_ratio.milli_value() as f64 / 1000.0 {
+                violations.push(format!("{prefix}, but provided ratio is {ratio:.6}"));
             }
         }
     }

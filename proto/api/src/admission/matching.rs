@@ -59,8 +59,8 @@ pub fn matching_kind(
 
 /// Whether a rule matches the request, treated as a request for `kind`.
 fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bool {
-    let lists =
-        |list: &str, wanted: &str| meta::list_at(rule, &[list]).iter().any(|entry| entry == "*" || entry == wanted);
+    let rule_lists =
+        |list: &str, value: &str| meta::list_at(rule, &[list]).iter().any(|entry| entry == "*" || entry == value);
     let names = meta::list_at(rule, &["resourceNames"]);
     let is_in_scope = match meta::str_at(rule, &["scope"]) {
         "Namespaced" => attributes.is_namespaced(),
@@ -74,9 +74,9 @@ fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bo
     };
 
     is_in_scope
-        && lists("operations", attributes.operation)
-        && lists("apiGroups", &kind.group)
-        && lists("apiVersions", &kind.version)
+        && rule_lists("operations", attributes.operation)
+        && rule_lists("apiGroups", &kind.group)
+        && rule_lists("apiVersions", &kind.version)
         && resources.into_iter().any(is_resource)
         && (names.is_empty() || names.iter().any(|name| name == attributes.name))
 }

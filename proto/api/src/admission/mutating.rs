@@ -2,7 +2,7 @@
 //!
 //! Source: Kubernetes documentation, "Mutating Admission Policy".
 
-use super::conditions::{AdmissionScope, failed};
+use super::conditions::{AdmissionScope, evaluation_error};
 use super::policies::PolicyCommon;
 use crate::cel::{Program, Untyped, from_json, to_json};
 use crate::registry::Kind;
@@ -31,8 +31,8 @@ impl MutatingPolicy {
         let head = PolicyCommon::read(policy);
         let read_mutation = |mutation: &Value| {
             let is_patch = meta::str_at(mutation, &["patchType"]) == "JSONPatch";
-            let part = if is_patch { "jsonPatch" } else { "applyConfiguration" };
-            let text = meta::str_at(mutation, &[part, "expression"]).to_string();
+            let field = if is_patch { "jsonPatch" } else { "applyConfiguration" };
+            let text = meta::str_at(mutation, &[field, "expression"]).to_string();
             Mutation { program: head.compile(&text), text, is_patch }
         };
 
@@ -61,14 +61,14 @@ impl MutatingPolicy {
 
         let mut first_error = None;
         for mutation in &self.mutations {
-            let changed = mutation.mutated_object(scope, kind, object).and_then(|mut changed| {
-                complete(&mut changed)?;
-                Ok(changed)
+            let mutated = mutation.mutated_object(scope, kind, object).and_then(|mut mutated| {
+                complete(&mut mutated)?;
+                Ok(mutated)
             });
-            match changed {
-                Ok(changed) if changed == *object => {}
-                Ok(changed) => {
-                    *object = changed;
+            match mutated {
+                Ok(mutated) if mutated == *object => {}
+                Ok(mutated) => {
+                    *object = mutated;
                     scope.0.set("object", from_json(object, &Untyped));
                     scope.0.invalidate_variables();
                 }
@@ -84,10 +84,10 @@ impl Mutation {
     fn mutated_object(&self, scope: &AdmissionScope<'_>, kind: &Kind, object: &Value) -> Result<Value, String> {
         let program = self.program.as_ref().map_err(|reason| format!("compilation failed: {reason}"))?;
         let result = program.evaluate(&scope.0, |value| {
-            let names = value.get_type().name().to_string();
-            Ok((names, mismatches(value), to_json(value)?))
+            let type_name = value.get_type().name().to_string();
+            Ok((type_name, mismatches(value), to_json(value)?))
         });
-        let (name, mismatches, result) = result.map_err(|reason| failed(&self.text, reason))?;
+        let (type_name, mismatches, result) = result.map_err(|reason| evaluation_error(&self.text, reason))?;
         if let Some(reason) = crate::status::aggregate(mismatches.into_iter()) {
             return Err(format!("type mismatch: {reason}"));
         }
@@ -96,8 +96,8 @@ impl Mutation {
             return apply_patch(object, result);
         }
 
-        if name != "Object" {
-            return Err(format!("must evaluate to Object but got {name}"));
+        if type_name != "Object" {
+            return Err(format!("must evaluate to Object but got {type_name}"));
         }
         let Some(schema) = kind.schema() else { return Err(format!("{} has no schema to apply by", kind.kind)) };
         apply::merge(schema, object, &result).map_err(|reason| format!("error applying patch: {reason}"))
@@ -106,16 +106,16 @@ impl Mutation {
 
 /// Finds nested objects whose type name does not match their path: `Object.spec{selector: Object.spec.wrong{}}`.
 fn mismatches(value: &dyn crate::cel::Val) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut errors = Vec::new();
     crate::cel::visit_typed_objects(value, &mut |path, name| {
         if path != name {
             let reason = format!(
                 "unexpected type name {name:?}, expected {path:?}, which matches field name path from root Object type"
             );
-            found.push(reason);
+            errors.push(reason);
         }
     });
-    found
+    errors
 }
 
 fn apply_patch(object: &Value, steps: Value) -> Result<Value, String> {
@@ -127,14 +127,20 @@ fn apply_patch(object: &Value, steps: Value) -> Result<Value, String> {
         patch::json_patch(object, &bytes).map_err(|status| format!("JSON Patch: {}", status.message))
     };
     apply(&steps).or_else(|reason| {
-        let mut good = 0;
-        let mut bad = steps.len();
-        while bad - good > 1 {
-            let middle = usize::midpoint(good, bad);
-            *(if apply(&steps[..middle]).is_ok() { &mut good } else { &mut bad }) = middle;
+        // Find the first failing operation by binary search.
+        let mut applied_len = 0;
+        let mut failing_len = steps.len();
+        while failing_len - applied_len > 1 {
+            let middle = usize::midpoint(applied_len, failing_len);
+            if apply(&steps[..middle]).is_ok() {
+                applied_len = middle;
+            } else {
+                failing_len = middle;
+            }
         }
+
         // A failed `test` operation makes the patch a no-op.
-        if steps.get(good).is_some_and(|step| step["op"] == "test") { Ok(object.clone()) } else { Err(reason) }
+        if steps.get(applied_len).is_some_and(|step| step["op"] == "test") { Ok(object.clone()) } else { Err(reason) }
     })
 }
 

@@ -124,9 +124,9 @@ impl Pod<'_> {
             .flat_map(|list| meta::list_at(self.spec, &[list]))
     }
 
-    fn names_where(&self, bad: impl Fn(&Value) -> bool) -> Vec<String> {
+    fn names_where(&self, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
         self.containers()
-            .filter(|container| bad(container))
+            .filter(|container| predicate(container))
             .map(|container| meta::str_at(container, &["name"]).to_string())
             .collect()
     }
@@ -140,8 +140,8 @@ fn violation(reason: impl Into<String>, detail: impl Into<String>) -> Option<Vio
     Some(Violation { reason: reason.into(), detail: detail.into() })
 }
 
-fn plural<'a>(singular: &'a str, many: &'a str, count: usize) -> &'a str {
-    if count == 1 { singular } else { many }
+fn plural<'a>(singular: &'a str, plural_form: &'a str, count: usize) -> &'a str {
+    if count == 1 { singular } else { plural_form }
 }
 
 fn quote_names(names: &[String]) -> String {
@@ -154,18 +154,18 @@ fn containers(names: &[String]) -> String {
 }
 
 /// Formats the offenders: `pod and container "a"`.
-fn setters(pod: bool, names: &[String]) -> String {
-    let mut violations = Vec::new();
-    if pod {
-        violations.push("pod".to_string());
+fn setters(includes_pod: bool, names: &[String]) -> String {
+    let mut offenders = Vec::new();
+    if includes_pod {
+        offenders.push("pod".to_string());
     }
     if !names.is_empty() {
-        violations.push(containers(names));
+        offenders.push(containers(names));
     }
-    violations.join(" and ")
+    offenders.join(" and ")
 }
 
-fn note(list: &mut Vec<String>, value: &str) {
+fn insert_sorted(list: &mut Vec<String>, value: &str) {
     if !list.iter().any(|listed| listed == value) {
         list.push(value.to_string());
         list.sort();
@@ -174,11 +174,11 @@ fn note(list: &mut Vec<String>, value: &str) {
 
 fn app_armor(pod: &Pod) -> Option<Violation> {
     let mut values = Vec::new();
-    let mut is_forbidden = |holder: &Value| {
-        let kind = meta::str_at(holder, &["securityContext", "appArmorProfile", "type"]);
+    let mut is_forbidden = |pod_or_container: &Value| {
+        let kind = meta::str_at(pod_or_container, &["securityContext", "appArmorProfile", "type"]);
         let is_forbidden_type = !matches!(kind, "" | "RuntimeDefault" | "Localhost");
         if is_forbidden_type {
-            note(&mut values, kind);
+            insert_sorted(&mut values, kind);
         }
         is_forbidden_type
     };
@@ -216,8 +216,8 @@ fn app_armor(pod: &Pod) -> Option<Violation> {
     }
 
     if !annotations.is_empty() {
-        let word = plural("annotation", "annotations", annotations.len());
-        details.push(format!("{word} {}", annotations.join(", ")));
+        let noun = plural("annotation", "annotations", annotations.len());
+        details.push(format!("{noun} {}", annotations.join(", ")));
     }
     violation(plural("forbidden AppArmor profile", "forbidden AppArmor profiles", count), details.join(", "))
 }
@@ -230,7 +230,7 @@ fn capabilities_beyond(pod: &Pod, allowed: &[&str]) -> (Vec<String>, Vec<String>
     let names = pod.names_where(|container| added_capabilities(container).any(|cap| !allowed.contains(&cap)));
     let mut caps = Vec::new();
     for cap in pod.containers().flat_map(added_capabilities).filter(|cap| !allowed.contains(cap)) {
-        note(&mut caps, cap);
+        insert_sorted(&mut caps, cap);
     }
     (names, caps)
 }
@@ -263,9 +263,9 @@ fn baseline_capabilities(pod: &Pod) -> Option<Violation> {
 }
 
 fn host_namespaces(pod: &Pod) -> Option<Violation> {
-    let set = ["hostNetwork", "hostPID", "hostIPC"].iter().filter(|key| meta::bool_at(pod.spec, &[key]));
-    let set: Vec<String> = set.map(|key| format!("{key}=true")).collect();
-    if set.is_empty() { None } else { violation("host namespaces", set.join(", ")) }
+    let enabled = ["hostNetwork", "hostPID", "hostIPC"].iter().filter(|key| meta::bool_at(pod.spec, &[key]));
+    let enabled: Vec<String> = enabled.map(|key| format!("{key}=true")).collect();
+    if enabled.is_empty() { None } else { violation("host namespaces", enabled.join(", ")) }
 }
 
 fn host_path(pod: &Pod) -> Option<Violation> {
@@ -307,25 +307,25 @@ fn probe_hosts(pod: &Pod) -> Option<Violation> {
     }
 
     let hosts_of = |container: &Value| -> Vec<String> {
-        let mut found = Vec::new();
-        for place in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        let mut hosts = Vec::new();
+        for field in ["livenessProbe", "readinessProbe", "startupProbe"] {
             for handler in ["httpGet", "tcpSocket"] {
-                found.push(meta::str_at(container, &[place, handler, "host"]).to_string());
+                hosts.push(meta::str_at(container, &[field, handler, "host"]).to_string());
             }
         }
-        for place in ["postStart", "preStop"] {
+        for field in ["postStart", "preStop"] {
             for handler in ["httpGet", "tcpSocket"] {
-                found.push(meta::str_at(container, &["lifecycle", place, handler, "host"]).to_string());
+                hosts.push(meta::str_at(container, &["lifecycle", field, handler, "host"]).to_string());
             }
         }
-        found.retain(|host| !host.is_empty());
-        found
+        hosts.retain(|host| !host.is_empty());
+        hosts
     };
 
     let names = pod.names_where(|container| !hosts_of(container).is_empty());
     let mut hosts = Vec::new();
     for host in pod.containers().flat_map(hosts_of) {
-        note(&mut hosts, &host);
+        insert_sorted(&mut hosts, &host);
     }
     if names.is_empty() {
         return None;
@@ -359,7 +359,7 @@ fn proc_mount(pod: &Pod) -> Option<Violation> {
 
     let mut kinds = Vec::new();
     for kind in pod.containers().map(proc_mount_of).filter(|kind| is_forbidden(kind)) {
-        note(&mut kinds, &kind);
+        insert_sorted(&mut kinds, &kind);
     }
     let detail = format!("{} must not set securityContext.procMount to {}", containers(&names), quote_names(&kinds));
     violation("procMount", detail)
@@ -369,12 +369,12 @@ fn se_linux(pod: &Pod) -> Option<Violation> {
     let mut types = Vec::new();
     let mut sets_user = false;
     let mut sets_role = false;
-    let mut is_forbidden = |holder: &Value| {
-        let option = |key: &str| meta::str_at(holder, &["securityContext", "seLinuxOptions", key]);
+    let mut is_forbidden = |pod_or_container: &Value| {
+        let option = |key: &str| meta::str_at(pod_or_container, &["securityContext", "seLinuxOptions", key]);
         let allowed = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
         let has_forbidden_type = !allowed.contains(&option("type"));
         if has_forbidden_type {
-            note(&mut types, option("type"));
+            insert_sorted(&mut types, option("type"));
         }
         sets_user |= !option("user").is_empty();
         sets_role |= !option("role").is_empty();
@@ -411,8 +411,8 @@ fn se_linux(pod: &Pod) -> Option<Violation> {
     violation("seLinuxOptions", detail)
 }
 
-fn seccomp(holder: &Value) -> &str {
-    meta::str_at(holder, &["securityContext", "seccompProfile", "type"])
+fn seccomp(pod_or_container: &Value) -> &str {
+    meta::str_at(pod_or_container, &["securityContext", "seccompProfile", "type"])
 }
 
 fn is_forbidden_seccomp(kind: &str) -> bool {
@@ -429,7 +429,7 @@ fn forbidden_seccomp(pod: &Pod) -> Option<String> {
 
     let mut kinds = Vec::new();
     for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|kind| is_forbidden_seccomp(kind)) {
-        note(&mut kinds, kind);
+        insert_sorted(&mut kinds, kind);
     }
     let setters = setters(is_pod_forbidden, &names);
     Some(format!("{setters} must not set securityContext.seccompProfile.type to {}", quote_names(&kinds)))
@@ -487,13 +487,16 @@ fn sysctls(pod: &Pod) -> Option<Violation> {
 }
 
 fn host_process(pod: &Pod) -> Option<Violation> {
-    let is_set = |holder: &Value| meta::bool_at(holder, &["securityContext", "windowsOptions", "hostProcess"]);
+    let is_set = |pod_or_container: &Value| {
+        meta::bool_at(pod_or_container, &["securityContext", "windowsOptions", "hostProcess"])
+    };
     let names = pod.names_where(is_set);
-    let of_pod = is_set(pod.spec);
-    if !of_pod && names.is_empty() {
+    let is_set_on_pod = is_set(pod.spec);
+    if !is_set_on_pod && names.is_empty() {
         return None;
     }
-    let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters(of_pod, &names));
+    let detail =
+        format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters(is_set_on_pod, &names));
     violation("hostProcess", detail)
 }
 
@@ -546,9 +549,10 @@ fn restricted_volumes(pod: &Pod) -> Option<Violation> {
     for volume in meta::list_at(pod.spec, &["volumes"]) {
         let source = volume.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).find(|key| *key != "name");
         let source = source.unwrap_or("unknown");
-        if !(ALLOWED.contains(&source) || source == "image" && pod.minor >= 36) {
+        let is_allowed = ALLOWED.contains(&source) || source == "image" && pod.minor >= 36;
+        if !is_allowed {
             names.push(meta::str_at(volume, &["name"]).to_string());
-            note(&mut types, source);
+            insert_sorted(&mut types, source);
         }
     }
     if names.is_empty() {
@@ -567,25 +571,27 @@ fn restricted_volumes(pod: &Pod) -> Option<Violation> {
 }
 
 fn run_as_non_root(pod: &Pod) -> Option<Violation> {
-    let run_as_non_root =
-        |holder: &Value| meta::at(holder, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
+    let run_as_non_root = |pod_or_container: &Value| {
+        meta::at(pod_or_container, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool)
+    };
     let pod_level = run_as_non_root(pod.spec);
-    let root = pod.names_where(|container| run_as_non_root(container) == Some(false));
-    if pod_level == Some(false) || !root.is_empty() {
-        let setters = setters(pod_level == Some(false), &root);
+    let root_containers = pod.names_where(|container| run_as_non_root(container) == Some(false));
+    if pod_level == Some(false) || !root_containers.is_empty() {
+        let setters = setters(pod_level == Some(false), &root_containers);
         return violation("runAsNonRoot != true", format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
 
-    let open = pod.names_where(|container| run_as_non_root(container).is_none());
-    if pod_level == Some(true) || open.is_empty() {
+    let unset_containers = pod.names_where(|container| run_as_non_root(container).is_none());
+    if pod_level == Some(true) || unset_containers.is_empty() {
         return None;
     }
-    let detail = format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&open));
+    let detail = format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&unset_containers));
     violation("runAsNonRoot != true", detail)
 }
 
 fn run_as_user(pod: &Pod) -> Option<Violation> {
-    let is_root = |holder: &Value| meta::i64_at(holder, &["securityContext", "runAsUser"]) == Some(0);
+    let is_root =
+        |pod_or_container: &Value| meta::i64_at(pod_or_container, &["securityContext", "runAsUser"]) == Some(0);
     let names = pod.names_where(is_root);
     if !is_root(pod.spec) && names.is_empty() {
         return None;

@@ -64,7 +64,7 @@ pub struct PolicyCommon {
     pub fails_closed: bool,
     pub(super) conditions: Conditions,
     variables: Vec<(String, Result<Program, String>)>,
-    names: Declarations<'static>,
+    declarations: Declarations<'static>,
 }
 
 impl PolicyCommon {
@@ -76,16 +76,16 @@ impl PolicyCommon {
             kind: text(&spec["paramKind"], "kind"),
         });
 
-        let mut names = policy_declarations();
-        names.extend(params.as_ref().map(|_| ("params".to_string(), Type::Dyn)));
-        let conditions = Conditions::over(meta::list_at(spec, &["matchConditions"]), &names);
+        let mut declarations = policy_declarations();
+        declarations.extend(params.as_ref().map(|_| ("params".to_string(), Type::Dyn)));
+        let conditions = Conditions::compile_with(meta::list_at(spec, &["matchConditions"]), &declarations);
 
         let mut variables = Vec::new();
         for variable in meta::list_at(spec, &["variables"]) {
             let name = text(variable, "name");
             let expression = text(variable, "expression");
-            variables.push((name.clone(), compile_typed(&expression, &names).map(|(program, _)| program)));
-            add_variable(&mut names, &name, &expression);
+            variables.push((name.clone(), compile_typed(&expression, &declarations).map(|(program, _)| program)));
+            add_variable(&mut declarations, &name, &expression);
         }
 
         PolicyCommon {
@@ -95,12 +95,12 @@ impl PolicyCommon {
             conditions,
             variables,
             params,
-            names,
+            declarations,
         }
     }
 
     pub(super) fn compile(&self, text: &str) -> Result<Program, String> {
-        compile_typed(text, &self.names).map(|(program, _)| program)
+        compile_typed(text, &self.declarations).map(|(program, _)| program)
     }
 
     /// Binds this policy's variables, parameter and namespace in the scope. Absent ones are null.
@@ -179,9 +179,9 @@ impl Binding {
 
 /// A namespace as exposed to expressions, without `managedFields`, `ownerReferences` and `selfLink`.
 pub fn namespace_object(namespace: &Value) -> Value {
-    let mut out = namespace.clone();
+    let mut object = namespace.clone();
     for key in ["managedFields", "ownerReferences", "selfLink"] {
-        meta::unset(&mut out, key);
+        meta::unset(&mut object, key);
     }
-    out
+    object
 }

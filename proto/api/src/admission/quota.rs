@@ -54,8 +54,9 @@ fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
             let mut candidates = meta::list_at(pod, &["status", statuses]).iter();
             let Some(status) = candidates.find(|status| meta::str_at(status, &["name"]) == name) else { continue };
 
-            for (key, place) in [("requests", &["allocatedResources"][..]), ("limits", &["resources", "limits"])] {
-                for (resource, actual) in meta::map_at(status, place).into_iter().flatten() {
+            for (key, status_path) in [("requests", &["allocatedResources"][..]), ("limits", &["resources", "limits"])]
+            {
+                for (resource, actual) in meta::map_at(status, status_path).into_iter().flatten() {
                     let requested =
                         meta::at(container, &["resources", key, resource]).filter(|requested| *requested != actual);
                     let amounts = requested.and_then(Quantity::from_value).zip(Quantity::from_value(actual));
@@ -102,8 +103,9 @@ pub(crate) fn pod_usage(pod: &Value, used: &mut Usage) {
 
 pub(crate) fn service_usage(service: &Value, used: &mut Usage) {
     let kind = meta::str_at(service, &["spec", "type"]);
-    let allocates = meta::at(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
-    let has_node_port = |port: &&Value| allocates || port["nodePort"].as_i64().is_some_and(|number| number != 0);
+    let allocates_node_ports = meta::at(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
+    let has_node_port =
+        |port: &&Value| allocates_node_ports || port["nodePort"].as_i64().is_some_and(|number| number != 0);
 
     if matches!(kind, "NodePort" | "LoadBalancer") {
         let ports = meta::list_at(service, &["spec", "ports"]).iter().filter(has_node_port).count() as i64;
@@ -117,17 +119,17 @@ pub(crate) fn service_usage(service: &Value, used: &mut Usage) {
 /// The most devices of each class that a ResourceClaim can be allocated.
 pub(crate) fn device_usage(claim: &Value, used: &mut Usage) {
     for request in meta::list_at(claim, &["spec", "devices", "requests"]) {
-        let mut largest = BTreeMap::<&str, i64>::new();
+        let mut max_by_class = BTreeMap::<&str, i64>::new();
         for alternative in meta::list_at(request, &["firstAvailable"]).iter().chain(request.get("exactly")) {
             let count = match meta::str_at(alternative, &["allocationMode"]) {
                 "All" => ALLOCATED_DEVICES_MAX,
                 _ => meta::i64_at(alternative, &["count"]).unwrap_or(1),
             };
-            let of_class = largest.entry(meta::str_at(alternative, &["deviceClassName"])).or_default();
-            *of_class = count.max(*of_class);
+            let class_max = max_by_class.entry(meta::str_at(alternative, &["deviceClassName"])).or_default();
+            *class_max = count.max(*class_max);
         }
 
-        for (class, count) in largest {
+        for (class, count) in max_by_class {
             let count = Quantity::from_units(count, Format::Decimal);
             add(used, format!("{class}.deviceclass.resource.k8s.io/devices"), count);
             add(used, format!("requests.deviceclass.resource.kubernetes.io/{class}"), count);
@@ -149,10 +151,10 @@ pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
     let legacy_class = meta::annotation(claim, "volume.beta.kubernetes.io/storage-class");
     let class = legacy_class.unwrap_or(meta::str_at(claim, &["spec", "storageClassName"]));
     if !class.is_empty() {
-        let of_class = |resource: &str| format!("{class}.storageclass.storage.k8s.io/{resource}");
-        used.insert(of_class("persistentvolumeclaims"), one());
+        let class_resource = |resource: &str| format!("{class}.storageclass.storage.k8s.io/{resource}");
+        used.insert(class_resource("persistentvolumeclaims"), one());
         if let Some(storage) = storage {
-            used.insert(of_class("requests.storage"), storage);
+            used.insert(class_resource("requests.storage"), storage);
         }
     }
 }
@@ -239,9 +241,10 @@ fn format_amounts(amounts: &Usage, names: &[&String]) -> String {
 pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> Result<Option<Value>, QuotaExceeded> {
     let hard = amounts(quota, &["status", "hard"]);
     let mut delta = usage(kind, new);
-    let concerned: Vec<String> = delta.keys().filter(|name| hard.contains_key(*name)).cloned().collect();
+    let limited_resources: Vec<String> = delta.keys().filter(|name| hard.contains_key(*name)).cloned().collect();
     let limits_compute = kind.rules.runs_containers() && COMPUTE.iter().any(|name| hard.contains_key(*name));
-    if concerned.is_empty() && !limits_compute || !in_scope(quota, kind, new) {
+    let is_limited = !limited_resources.is_empty() || limits_compute;
+    if !is_limited || !in_scope(quota, kind, new) {
         return Ok(None);
     }
 
@@ -254,30 +257,31 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     }
 
     let used = amounts(quota, &["status", "used"]);
-    let unknown: Vec<&str> = concerned.iter().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
+    let unknown: Vec<&str> =
+        limited_resources.iter().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")).into());
     }
 
     // An object that enters the quota's scope counts in full.
-    let counted = old.filter(|old| in_scope(quota, kind, old));
-    for (resource, before) in counted.map(|old| usage(kind, old)).unwrap_or_default() {
-        if let Some(now) = delta.remove(&resource) {
-            delta.insert(resource, now - before);
+    let old_in_scope = old.filter(|old| in_scope(quota, kind, old));
+    for (resource, old_amount) in old_in_scope.map(|old| usage(kind, old)).unwrap_or_default() {
+        if let Some(new_amount) = delta.remove(&resource) {
+            delta.insert(resource, new_amount - old_amount);
         }
     }
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() == std::cmp::Ordering::Greater);
 
-    let mut after = used.clone();
+    let mut new_usage = used.clone();
     for (name, amount) in &delta {
         if let Some(old) = used.get(name) {
-            after.insert(name.clone(), *old + *amount);
+            new_usage.insert(name.clone(), *old + *amount);
         }
     }
 
     let exceeded: Vec<&String> = delta
         .keys()
-        .filter(|name| after.get(*name).zip(hard.get(*name)).is_some_and(|(usage, limit)| usage > limit))
+        .filter(|name| new_usage.get(*name).zip(hard.get(*name)).is_some_and(|(usage, limit)| usage > limit))
         .collect();
     if !exceeded.is_empty() {
         return Err(format!(
@@ -293,7 +297,7 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
         return Ok(None);
     }
     let mut charged = quota.clone();
-    charged["status"]["used"] = as_value(&after);
+    charged["status"]["used"] = as_value(&new_usage);
     Ok(Some(charged))
 }
 
@@ -310,7 +314,7 @@ fn unspecified_resources(hard: &Usage, pod: &Value) -> Vec<String> {
         for container in meta::list_at(pod, &["spec", list]) {
             for name in COMPUTE.iter().filter(|name| hard.contains_key(**name)) {
                 let path = match name.split_once('.') {
-                    Some((holder, resource)) => ["resources", holder, resource],
+                    Some((section, resource)) => ["resources", section, resource],
                     None => ["resources", "requests", name],
                 };
                 if meta::at(container, &path).is_none() {

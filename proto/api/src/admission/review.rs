@@ -83,11 +83,12 @@ impl ReviewRequest<'_> {
 
 /// The kind of a request path: the subresource's kind, if it has one.
 fn request_kind(kind: &Kind, subresource: &str) -> Value {
-    let named = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
+    let group_version_kind =
+        |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     match kind.subresource(subresource) {
-        Some(sub) if !sub.version.is_empty() => named(&sub.group, &sub.version, &sub.kind),
-        Some(sub) => named(&kind.group, &kind.version, &sub.kind),
-        None => named(&kind.group, &kind.version, &kind.kind),
+        Some(sub) if !sub.version.is_empty() => group_version_kind(&sub.group, &sub.version, &sub.kind),
+        Some(sub) => group_version_kind(&kind.group, &kind.version, &sub.kind),
+        None => group_version_kind(&kind.group, &kind.version, &kind.kind),
     }
 }
 
@@ -155,8 +156,8 @@ impl ReviewCall<'_> {
 
     fn patch(&self, response: &Value) -> Result<Option<Vec<u8>>, String> {
         let patch = meta::str_at(response, &["patch"]);
-        let kind = response.get("patchType").filter(|kind| !kind.is_null());
-        match (self.mutates, self.version, patch.is_empty(), kind) {
+        let patch_type = response.get("patchType").filter(|patch_type| !patch_type.is_null());
+        match (self.mutates, self.version, patch.is_empty(), patch_type) {
             (_, _, true, None) | (_, "v1beta1", true, _) | (false, "v1beta1", ..) => return Ok(None),
             (false, _, false, _) => return Err("validating webhook may not return response.patch".into()),
             (false, _, true, _) => return Err("validating webhook may not return response.patchType".into()),
@@ -164,8 +165,8 @@ impl ReviewCall<'_> {
                 return Err("webhook returned response.patch but not response.patchType".into());
             }
             (true, _, true, _) => return Err("webhook returned response.patchType but not response.patch".into()),
-            (true, "v1", false, Some(kind)) if kind != "JSONPatch" => {
-                return Err(format!("unsupported patch type {kind}"));
+            (true, "v1", false, Some(patch_type)) if patch_type != "JSONPatch" => {
+                return Err(format!("unsupported patch type {patch_type}"));
             }
             _ => {}
         }
@@ -177,10 +178,10 @@ impl ReviewCall<'_> {
 /// Converts a webhook's status to a failure that names the webhook.
 fn denial_status(webhook: &str, webhook_status: &Value) -> Status {
     let text = |key: &str| meta::str_at(webhook_status, &[key]);
-    let denied = format!("admission webhook {webhook:?} denied the request");
+    let prefix = format!("admission webhook {webhook:?} denied the request");
     let message = match (text("message"), text("reason")) {
-        ("", "") => format!("{denied} without explanation"),
-        ("", cause) | (cause, _) => format!("{denied}: {cause}"),
+        ("", "") => format!("{prefix} without explanation"),
+        ("", cause) | (cause, _) => format!("{prefix}: {cause}"),
     };
 
     let code = meta::i64_at(webhook_status, &["code"]).and_then(|code| u16::try_from(code).ok());

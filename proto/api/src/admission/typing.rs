@@ -22,9 +22,9 @@ fn kinds_of(policy: &Value, kinds: &Registry) -> Vec<Arc<Kind>> {
         let values = |key: &str| meta::list_at(rule, &[key]).iter().filter_map(Value::as_str).collect::<Vec<_>>();
         for group in values("apiGroups") {
             for version in values("apiVersions") {
-                let named =
+                let named_kinds =
                     values("resources").into_iter().filter_map(|plural| kinds.by_resource(group, version, plural));
-                matched.extend(named);
+                matched.extend(named_kinds);
             }
         }
     }
@@ -37,26 +37,30 @@ fn kinds_of(policy: &Value, kinds: &Registry) -> Vec<Arc<Kind>> {
 
 /// `status.typeChecking.expressionWarnings` of a validating policy.
 pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
-    let checked = kinds_of(policy, kinds);
+    let checked_kinds = kinds_of(policy, kinds);
     let param_kind = &policy["spec"]["paramKind"];
     let (group, version) = split_api_version(meta::api_version(param_kind));
     let params = kinds.by_kind(group, version, meta::kind(param_kind));
 
-    let scopes: Vec<(String, Declarations<'_>)> = checked
+    let scopes: Vec<(String, Declarations<'_>)> = checked_kinds
         .iter()
         .filter_map(|kind| {
             let object = Type::Schema(Schema(kind.schema()?));
-            let mut names = policy_declarations();
-            names.retain(|(name, _)| name != "object" && name != "oldObject");
-            names.extend([("object".to_string(), object.clone()), ("oldObject".to_string(), object)]);
+            let mut declarations = policy_declarations();
+            declarations.retain(|(name, _)| name != "object" && name != "oldObject");
+            declarations.extend([("object".to_string(), object.clone()), ("oldObject".to_string(), object)]);
             if param_kind.is_object() {
                 let params = params.as_ref().and_then(|kind| kind.schema());
-                names.push(("params".into(), params.map_or(Type::Dyn, |schema| Type::Schema(Schema(schema)))));
+                declarations.push(("params".into(), params.map_or(Type::Dyn, |schema| Type::Schema(Schema(schema)))));
             }
             for variable in meta::list_at(policy, &["spec", "variables"]) {
-                add_variable(&mut names, meta::str_at(variable, &["name"]), meta::str_at(variable, &["expression"]));
+                add_variable(
+                    &mut declarations,
+                    meta::str_at(variable, &["name"]),
+                    meta::str_at(variable, &["expression"]),
+                );
             }
-            Some((format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind), names))
+            Some((format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind), declarations))
         })
         .collect();
 
@@ -64,8 +68,8 @@ pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
     for (i, validation) in meta::list_at(policy, &["spec", "validations"]).iter().enumerate() {
         for key in ["expression", "messageExpression"] {
             let text = meta::str_at(validation, &[key]);
-            let compile_error = |(kind, names): &(String, Declarations<'_>)| {
-                Some(format!("{kind}: {}\n", compile_typed(text, names).err()?))
+            let compile_error = |(kind, declarations): &(String, Declarations<'_>)| {
+                Some(format!("{kind}: {}\n", compile_typed(text, declarations).err()?))
             };
             let errors: Vec<String> = scopes.iter().filter(|_| !text.is_empty()).filter_map(compile_error).collect();
             if !errors.is_empty() {

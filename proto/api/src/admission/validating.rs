@@ -2,7 +2,7 @@
 //!
 //! Source: Kubernetes documentation, "Validating Admission Policy". Messages match the reference server's.
 
-use super::conditions::{AdmissionScope, evaluated};
+use super::conditions::{AdmissionScope, evaluate_expression};
 use super::policies::PolicyCommon;
 use crate::cel::{EvalResult, Program};
 use skiff_json::Value;
@@ -90,7 +90,7 @@ impl ValidatingPolicy {
 
     /// Evaluates a write, given one parameter and the namespace, each null if absent.
     pub fn evaluate<'p>(&'p self, scope: &mut AdmissionScope<'p>, param: &Value, namespace: &Value) -> PolicyResult {
-        let fails = |cause: String| {
+        let error_result = |cause: String| {
             if self.head.fails_closed {
                 PolicyResult { failures: vec![ValidationFailure::new(cause, 0)], ..PolicyResult::default() }
             } else {
@@ -102,14 +102,14 @@ impl ValidatingPolicy {
         match self.head.applies(scope) {
             Ok(true) => {}
             Ok(false) => return PolicyResult::default(),
-            Err(cause) => return fails(cause),
+            Err(cause) => return error_result(cause),
         }
 
         let mut result = PolicyResult::default();
         for (index, validation) in self.validations.iter().enumerate() {
-            let outcome = evaluated(&validation.program, &validation.text, &scope.0);
+            let outcome = evaluate_expression(&validation.program, &validation.text, &scope.0);
             if scope.0.budget().is_exhausted() {
-                return fails(crate::cel::BUDGET_EXHAUSTED.into());
+                return error_result(crate::cel::BUDGET_EXHAUSTED.into());
             }
             match outcome {
                 Ok(EvalResult::Bool(true)) => {}
@@ -152,7 +152,7 @@ impl Validation {
 impl Annotation {
     /// `None` if the value is null or empty.
     fn value(&self, scope: &AdmissionScope<'_>) -> Result<Option<String>, String> {
-        match evaluated(&self.program, &self.text, &scope.0)? {
+        match evaluate_expression(&self.program, &self.text, &scope.0)? {
             EvalResult::Text(text) => {
                 let text = text.trim();
                 let end = text.floor_char_boundary(ANNOTATION_BYTES_MAX.min(text.len()));

@@ -46,7 +46,7 @@ impl Webhook {
         let text = |key: &str| meta::str_at(webhook, &[key]);
         let list = |key: &str| meta::list_at(webhook, &[key]).to_vec();
         let seconds = meta::i64_at(webhook, &["timeoutSeconds"]).and_then(|seconds| u64::try_from(seconds).ok());
-        let supported = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        let supported_version = |version: &Value| ["v1", "v1beta1"].into_iter().find(|supported| version == supported);
 
         Webhook {
             configuration: configuration.into(),
@@ -58,7 +58,7 @@ impl Webhook {
             fails_open: text("failurePolicy") == "Ignore",
             takes_dry_runs: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             timeout_seconds: seconds.unwrap_or(10).clamp(1, 30),
-            review_version: list("admissionReviewVersions").iter().find_map(supported),
+            review_version: list("admissionReviewVersions").iter().find_map(supported_version),
             rules: list("rules"),
             match_policy: text("matchPolicy").into(),
             is_reinvocable: text("reinvocationPolicy") == "IfNeeded",
@@ -79,13 +79,13 @@ pub struct Reinvocation {
     /// Reinvocable webhooks after which the object changed.
     outdated: HashSet<(String, String)>,
     is_changed: bool,
-    is_second: bool,
+    is_second_round: bool,
 }
 
 impl Reinvocation {
     /// Records a call, and whether it changed the object.
-    pub fn called(&mut self, webhook: &Webhook, changed: bool) {
-        if changed {
+    pub fn called(&mut self, webhook: &Webhook, has_changed: bool) {
+        if has_changed {
             self.changed();
         }
         if webhook.is_reinvocable {
@@ -101,19 +101,19 @@ impl Reinvocation {
 
     /// Starts the second round. Returns false if none is needed.
     pub fn begin_second(&mut self) -> bool {
-        let is_needed = self.is_changed && !self.is_second;
-        self.is_second = true;
+        let is_needed = self.is_changed && !self.is_second_round;
+        self.is_second_round = true;
         is_needed
     }
 
     /// Whether the webhook is to be called in this round.
     pub fn is_due(&self, webhook: &Webhook) -> bool {
-        !self.is_second || self.outdated.contains(&(webhook.configuration.clone(), webhook.name.clone()))
+        !self.is_second_round || self.outdated.contains(&(webhook.configuration.clone(), webhook.name.clone()))
     }
 
     /// 0 or 1.
     pub fn number(&self) -> usize {
-        usize::from(self.is_second)
+        usize::from(self.is_second_round)
     }
 }
 

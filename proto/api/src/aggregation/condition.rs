@@ -76,19 +76,21 @@ pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices
 pub fn updated_status(object: &Value, availability: &Availability, now: Timestamp) -> Option<Value> {
     let state = if availability.is_available { "True" } else { "False" };
     let conditions = meta::list_at(object, &["status", "conditions"]);
-    let before = conditions.iter().find(|condition| condition["type"] == "Available");
-    if before.is_some_and(|before| {
-        before["status"] == state
-            && before["reason"] == availability.reason
-            && before["message"] == availability.message
-    }) {
+    let previous = conditions.iter().find(|condition| condition["type"] == "Available");
+    let is_unchanged = previous.is_some_and(|previous| {
+        previous["status"] == state
+            && previous["reason"] == availability.reason
+            && previous["message"] == availability.message
+    });
+    if is_unchanged {
         return None;
     }
 
-    let since = before.filter(|before| before["status"] == state).map(|before| before["lastTransitionTime"].clone());
+    let transition_time =
+        previous.filter(|previous| previous["status"] == state).map(|previous| previous["lastTransitionTime"].clone());
     let condition = json!({
         "type": "Available", "status": state,
-        "lastTransitionTime": since.unwrap_or_else(|| json!(meta::format_time(now))),
+        "lastTransitionTime": transition_time.unwrap_or_else(|| json!(meta::format_time(now))),
         "reason": availability.reason, "message": availability.message,
     });
 

@@ -39,8 +39,8 @@ pub const REGISTRATION_GROUP: &str = "apiregistration.k8s.io";
 
 /// The priority of a locally served group.
 pub fn priority(group: &str) -> i64 {
-    let found = PRIORITIES.iter().find(|(name, ..)| *name == group).map(|(_, priority, _)| *priority);
-    found.unwrap_or(if group == REGISTRATION_GROUP { i64::MAX } else { CRD_PRIORITIES.0 })
+    let builtin_priority = PRIORITIES.iter().find(|(name, ..)| *name == group).map(|(_, priority, _)| *priority);
+    builtin_priority.unwrap_or(if group == REGISTRATION_GROUP { i64::MAX } else { CRD_PRIORITIES.0 })
 }
 
 /// The APIServices of the kinds that are served here.
@@ -56,9 +56,11 @@ pub fn local_api_services(kinds: &Registry) -> Vec<Value> {
     let first_version =
         |group: &str| versions.iter().find(|(other, ..)| *other == group).map(|(_, version, _)| *version);
     let api_service = |(group, version, is_builtin): &(&str, &str, bool)| {
-        let known = PRIORITIES.iter().find(|(name, ..)| name == group).filter(|_| *is_builtin);
-        let (group_priority, version_priority) = match known {
-            Some((_, priority, best)) if first_version(group) == Some(version) => (*priority, *best),
+        let priorities = PRIORITIES.iter().find(|(name, ..)| name == group).filter(|_| *is_builtin);
+        let (group_priority, version_priority) = match priorities {
+            Some((_, priority, first_version_priority)) if first_version(group) == Some(version) => {
+                (*priority, *first_version_priority)
+            }
             Some((_, priority, _)) => (*priority, 15),
             None => CRD_PRIORITIES,
         };

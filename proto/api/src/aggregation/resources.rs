@@ -3,8 +3,8 @@
 use skiff_json::{Map, Value, json};
 
 /// The resources of a group version, each with its subresources.
-pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
-    let resources = listed["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
+pub fn entries(resource_list: &Value, group: &str, version: &str) -> Vec<Value> {
+    let resources = resource_list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
     let or_default =
         |value: &Value, default: &str| json!(value.as_str().filter(|text| !text.is_empty()).unwrap_or(default));
@@ -15,7 +15,7 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
     };
     let verbs = |resource: &Value| if resource["verbs"].is_array() { resource["verbs"].clone() } else { json!([]) };
 
-    let mut found: Vec<(String, Map)> = Vec::new();
+    let mut entries: Vec<(String, Map)> = Vec::new();
     for resource in resources.iter().filter(|resource| !name(resource).contains('/')) {
         let scope = if resource["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let mut entry = Map::from_iter([
@@ -30,20 +30,20 @@ pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
                 entry.insert(key.to_owned(), json!(names));
             }
         }
-        found.push((name(resource), entry));
+        entries.push((name(resource), entry));
     }
 
     for resource in resources {
         let name = name(resource);
         let Some((parent, child)) = name.split_once('/') else { continue };
-        let Some((_, entry)) = found.iter_mut().find(|(name, _)| name == parent) else { continue };
+        let Some((_, entry)) = entries.iter_mut().find(|(name, _)| name == parent) else { continue };
         let subresource = json!({"subresource": child, "responseKind": kind(resource), "verbs": verbs(resource)});
         if let Some(list) = entry.entry("subresources").or_insert_with(|| json!([])).as_array_mut() {
             list.push(subresource);
         }
     }
 
-    found.into_iter().map(|(_, entry)| Value::Object(entry)).collect()
+    entries.into_iter().map(|(_, entry)| Value::Object(entry)).collect()
 }
 
 #[cfg(test)]

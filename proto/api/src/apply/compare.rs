@@ -17,7 +17,7 @@ pub(super) struct Comparison {
 
 /// Compares two values, skipping the `ignored` paths and their descendants.
 pub(super) fn compare(schema: SchemaRef, old: &Value, new: &Value, ignored: &FieldSet) -> Comparison {
-    let Comparison { written, removed } = at(schema, Some(old), Some(new)).below;
+    let Comparison { written, removed } = diff_node(schema, Some(old), Some(new)).below;
     Comparison { written: written.without_below(ignored), removed: removed.without_below(ignored) }
 }
 
@@ -44,7 +44,7 @@ struct ChildDiffs {
 }
 
 impl ChildDiffs {
-    fn note(&mut self, element: impl Fn() -> PathElement, diff: NodeDiff) {
+    fn record(&mut self, element: impl Fn() -> PathElement, diff: NodeDiff) {
         let NodeDiff { is_written, is_removed, below: Comparison { written, removed } } = diff;
         if is_written || !written.is_empty() {
             self.written.push(Branch { element: element(), is_member: is_written, below: written });
@@ -59,7 +59,7 @@ impl ChildDiffs {
     }
 }
 
-fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
+fn diff_node(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
     // Fast path: most of an object is unchanged.
     if old == new {
         return NodeDiff::default();
@@ -69,9 +69,9 @@ fn at(schema: SchemaRef, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
     let has_items = |value| items(value).is_some_and(|items| !items.is_empty());
     let (differs, below) = match node_kind(schema, old, new) {
         NodeKind::Map if has_members(old) || has_members(new) => {
-            (false, of_members(schema, members(old), members(new)))
+            (false, diff_members(schema, members(old), members(new)))
         }
-        NodeKind::List(list) if has_items(old) || has_items(new) => (false, of_items(list, [items(old), items(new)])),
+        NodeKind::List(list) if has_items(old) || has_items(new) => (false, diff_items(list, [items(old), items(new)])),
         // A container that is empty on both sides is a leaf.
         _ => (!is_same_value(old, new), Comparison::default()),
     };
@@ -83,37 +83,37 @@ pub(super) fn is_same_value(old: Option<&Value>, new: Option<&Value>) -> bool {
     old.zip(new).is_some_and(|(old, new)| crate::patch::same_value(old, new))
 }
 
-fn of_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Comparison {
+fn diff_members(schema: SchemaRef, old: Option<&Map>, new: Option<&Map>) -> Comparison {
     let mut diffs = ChildDiffs::default();
     for (key, old_value) in old.into_iter().flatten() {
         let new_value = new.and_then(|new| new.get(key));
-        diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), Some(old_value), new_value));
+        diffs.record(|| PathElement::Field(key.clone()), diff_node(schema.field(key), Some(old_value), new_value));
     }
     for (key, new_value) in new.into_iter().flatten() {
         if old.is_none_or(|old| !old.contains_key(key)) {
-            diffs.note(|| PathElement::Field(key.clone()), at(schema.field(key), None, Some(new_value)));
+            diffs.record(|| PathElement::Field(key.clone()), diff_node(schema.field(key), None, Some(new_value)));
         }
     }
     diffs.finish()
 }
 
-fn of_items(list: &ListShape, old_and_new: [Option<&Vec<Value>>; 2]) -> Comparison {
-    let mut named: HashMap<PathElement, [Vec<&Value>; 2]> = HashMap::new();
+fn diff_items(list: &ListShape, old_and_new: [Option<&Vec<Value>>; 2]) -> Comparison {
+    let mut items_by_element: HashMap<PathElement, [Vec<&Value>; 2]> = HashMap::new();
     for (side, items) in old_and_new.into_iter().enumerate() {
         for item in items.into_iter().flatten() {
-            named.entry(element(list, item)).or_default()[side].push(item);
+            items_by_element.entry(element(list, item)).or_default()[side].push(item);
         }
     }
 
     let mut diffs = ChildDiffs::default();
-    for (name, [old_items, new_items]) in named {
+    for (name, [old_items, new_items]) in items_by_element {
         let diff = if old_items.len() > 1 || new_items.len() > 1 {
             // Items with duplicate keys are owned as a unit.
             NodeDiff::new(!old_items.is_empty(), !new_items.is_empty(), old_items != new_items, Comparison::default())
         } else {
-            at(SchemaRef::of(&list.item), old_items.first().copied(), new_items.first().copied())
+            diff_node(SchemaRef::of(&list.item), old_items.first().copied(), new_items.first().copied())
         };
-        diffs.note(|| name.clone(), diff);
+        diffs.record(|| name.clone(), diff);
     }
     diffs.finish()
 }

@@ -145,18 +145,18 @@ impl Managers {
         updaters
             .sort_by_cached_key(|manager| (manager.name != OLD_UPDATES, manager.time.clone(), manager.name.clone()));
 
-        let mut oldest: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
+        let mut oldest_by_version: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
         for updater in updaters {
             if surplus == 0 {
                 self.0.push(updater);
                 continue;
             }
-            let of_version = oldest.entry(updater.api_version.clone()).or_default();
-            surplus -= usize::from(!of_version.is_empty());
-            of_version.push(updater);
+            let same_version = oldest_by_version.entry(updater.api_version.clone()).or_default();
+            surplus -= usize::from(!same_version.is_empty());
+            same_version.push(updater);
         }
 
-        for mut older in oldest.into_values() {
+        for mut older in oldest_by_version.into_values() {
             let Some(mut newest) = older.pop() else { continue };
             if !older.is_empty() {
                 newest.owned.add(older.into_iter().map(|manager| manager.owned).collect());

@@ -118,10 +118,10 @@ impl Request<'_> {
         }
 
         let mut merged = typed::merge(schema_ref, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
-        let set = typed::field_set(schema_ref, self.applied).without_below(self.ignored);
-        let last = managers.position(self.applier).map(|at| managers.0.remove(at));
-        if let Some(last) = &last {
-            merged = prune(schema_ref, merged, &managers, &last.owned, &set);
+        let applied_fields = typed::field_set(schema_ref, self.applied).without_below(self.ignored);
+        let previous = managers.position(self.applier).map(|index| managers.0.remove(index));
+        if let Some(previous) = &previous {
+            merged = prune(schema_ref, merged, &managers, &previous.owned, &applied_fields);
         }
 
         let changed = compare(schema_ref, &live, &merged, self.ignored);
@@ -130,10 +130,10 @@ impl Request<'_> {
             entry.owned.remove_all(&UNOWNED_FIELDS);
         }
 
-        let set = set.difference(&UNOWNED_FIELDS);
-        managers.0.push(match last.filter(|last| last.owned == set && merged == live) {
+        let applied_fields = applied_fields.difference(&UNOWNED_FIELDS);
+        managers.0.push(match previous.filter(|previous| previous.owned == applied_fields && merged == live) {
             Some(unchanged) => Manager { api_version: self.applier.api_version.clone(), ..unchanged },
-            None => Manager { owned: set, ..self.applier.clone() },
+            None => Manager { owned: applied_fields, ..self.applier.clone() },
         });
 
         managers.drop_empty();
@@ -145,13 +145,13 @@ impl Request<'_> {
     /// Whether all conflicts are unchanged fields that client-side apply set.
     fn allowed_by_last_applied(&self, conflicts: &[Conflict]) -> bool {
         let Some(text) = meta::annotation(self.live, LAST_APPLIED) else { return false };
-        let Ok(last) = skiff_json::from_str::<Value>(text) else { return false };
+        let Ok(last_applied) = skiff_json::from_str::<Value>(text) else { return false };
         let schema_ref = SchemaRef::Type(self.schema);
-        if !typed::check(schema_ref, &last).is_empty() {
+        if !typed::check(schema_ref, &last_applied).is_empty() {
             return false;
         }
-        let Comparison { written, removed } = compare(schema_ref, &last, self.live, &FieldSet::default());
-        let allowed = typed::field_set(schema_ref, &last).difference(&written).difference(&removed);
+        let Comparison { written, removed } = compare(schema_ref, &last_applied, self.live, &FieldSet::default());
+        let allowed = typed::field_set(schema_ref, &last_applied).difference(&written).difference(&removed);
         conflicts.iter().all(|(_, set)| set.intersection(&allowed) == *set)
     }
 }
@@ -165,9 +165,9 @@ fn transfer_ownership(
 ) -> Result<(), Vec<Conflict>> {
     let mut conflicts: Vec<Conflict> = Vec::new();
     for entry in managers.0.iter().filter(|manager| !manager.is_same(applier)) {
-        let contested = entry.owned.intersection(&changed.written);
-        if !contested.is_empty() {
-            conflicts.push((entry.clone(), contested));
+        let conflicting = entry.owned.intersection(&changed.written);
+        if !conflicting.is_empty() {
+            conflicts.push((entry.clone(), conflicting));
         }
     }
     if !force && !conflicts.is_empty() {
@@ -182,23 +182,31 @@ fn transfer_ownership(
     Ok(())
 }
 
-/// Removes fields that the manager applied `last` time but not `now`, unless one of the `others` owns them.
-fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSet, now: &FieldSet) -> Value {
-    if last.intersection(now) == *last {
+/// Removes fields that the manager applied before and now omits, unless one of the `others` owns them.
+fn prune(
+    schema_ref: SchemaRef,
+    merged: Value,
+    others: &Managers,
+    previous_fields: &FieldSet,
+    applied_fields: &FieldSet,
+) -> Value {
+    if previous_fields.intersection(applied_fields) == *previous_fields {
         return merged;
     }
 
     let without =
-        |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
+        |removed: &FieldSet| typed::remove(schema_ref, &merged, removed).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
 
-    let last = last.clone().with_named_fields(schema_ref);
+    let previous_fields = previous_fields.clone().with_named_fields(schema_ref);
     let merged_paths = paths(&merged);
-    let owned: FieldSet = others.0.iter().map(|manager| &manager.owned).chain([now]).cloned().collect();
-    let unowned =
-        merged_paths.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
+    let owned: FieldSet = others.0.iter().map(|manager| &manager.owned).chain([applied_fields]).cloned().collect();
+    let unowned = merged_paths
+        .clone()
+        .difference(&paths(&without(&previous_fields)))
+        .difference(&owned.with_named_fields(schema_ref));
 
-    without(&merged_paths.difference(&paths(&without(&unowned))).intersection(&last))
+    without(&merged_paths.difference(&paths(&without(&unowned))).intersection(&previous_fields))
 }
 
 /// Records an ordinary write's changes in `new.metadata.managedFields`.
@@ -245,15 +253,15 @@ pub fn track_update(
         owned: FieldSet::default(),
     };
     let applier_index = managers.position(&applier);
-    for (at, entry) in managers.0.iter_mut().enumerate() {
+    for (index, entry) in managers.0.iter_mut().enumerate() {
         entry.owned.remove_all(&changed.removed);
-        if Some(at) != applier_index {
+        if Some(index) != applier_index {
             entry.owned.remove_all(&changed.written);
         }
     }
 
     applier.owned = changed.written.difference(&UNOWNED_FIELDS);
-    match applier_index.map(|at| &mut managers.0[at]) {
+    match applier_index.map(|index| &mut managers.0[index]) {
         _ if applier.owned.is_empty() => {}
         Some(entry) => {
             entry.owned.add(applier.owned);
@@ -322,8 +330,8 @@ static UNOWNED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
         "managedFields",
         "resourceVersion",
     ];
-    let outer = ["apiVersion", "kind", "metadata"].map(|name| FieldSet::of(&[name]));
-    outer.into_iter().chain(METADATA.map(|name| FieldSet::of(&["metadata", name]))).collect()
+    let top_level = ["apiVersion", "kind", "metadata"].map(|name| FieldSet::of(&[name]));
+    top_level.into_iter().chain(METADATA.map(|name| FieldSet::of(&["metadata", name]))).collect()
 });
 
 /// The fields that an endpoint cannot write.
@@ -346,11 +354,11 @@ fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager
         return merged;
     }
 
-    let mut last = applied.clone();
-    if let Some(annotations) = last.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+    let mut last_applied = applied.clone();
+    if let Some(annotations) = last_applied.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.shift_remove(LAST_APPLIED);
     }
-    let text = format!("{}\n", sort_members(&last));
+    let text = format!("{}\n", sort_members(&last_applied));
 
     let others = meta::annotations(&merged).into_iter().flatten().filter(|(key, _)| *key != LAST_APPLIED);
     let size: usize = others.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
@@ -396,14 +404,14 @@ fn conflict_status(conflicts: &[Conflict]) -> Status {
     let mut lines: Vec<String> = Vec::new();
     let mut count = 0;
     for (manager, set) in conflicts {
-        let shown = manager.display_name();
-        lines.push(format!("conflicts with {shown}:"));
+        let manager_name = manager.display_name();
+        lines.push(format!("conflicts with {manager_name}:"));
         count += set.count();
         for path in set.paths(CONFLICTS_SHOWN_MAX - causes.len()) {
             lines.push(format!("- {path}"));
             causes.push(json!({
                 "reason": "FieldManagerConflict",
-                "message": format!("conflict with {shown}"),
+                "message": format!("conflict with {manager_name}"),
                 "field": path,
             }));
         }

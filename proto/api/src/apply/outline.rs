@@ -17,7 +17,7 @@ const OUTLINE_BYTES_MAX: usize = 8 << 10;
 
 thread_local! {
     /// `fieldsV1` by outline.
-    static KNOWN: RefCell<HashMap<Vec<u8>, Value>> = RefCell::default();
+    static CACHE: RefCell<HashMap<Vec<u8>, Value>> = RefCell::default();
 }
 
 /// The result of `compute`, which compares `new` with the `empty` object of the built-in type `name`.
@@ -34,18 +34,18 @@ pub(super) fn cached(
         return compute();
     }
 
-    if let Some(known) = KNOWN.with_borrow(|known| FieldSet::from_fields_v1(known.get(&outline)?)) {
-        return known;
+    if let Some(cached) = CACHE.with_borrow(|cache| FieldSet::from_fields_v1(cache.get(&outline)?)) {
+        return cached;
     }
 
     let owned = compute();
     // As text, which each object then copies.
     if let Some(fields) = skiff_json::parse_lazily(owned.to_fields_v1().to_string().as_bytes()) {
-        KNOWN.with_borrow_mut(|known| {
-            if known.len() == OUTLINES_MAX {
-                known.clear();
+        CACHE.with_borrow_mut(|cache| {
+            if cache.len() == OUTLINES_MAX {
+                cache.clear();
             }
-            known.insert(outline, fields);
+            cache.insert(outline, fields);
         });
     }
     owned

@@ -62,23 +62,24 @@ impl PathElement {
 /// Formats as `.spec`, `[name="c"]`, `[="v"]` or `[0]`.
 impl std::fmt::Display for PathElement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let shown = |value: &Value| match value {
+        let format_value = |value: &Value| match value {
             Value::String(text) => go_quote(text),
             other => other.to_string(),
         };
         match self {
             Self::Field(name) => write!(f, ".{name}"),
-            Self::Value(value) => write!(f, "[={}]", shown(value)),
+            Self::Value(value) => write!(f, "[={}]", format_value(value)),
             Self::Index(i) => write!(f, "[{i}]"),
             Self::Key(keys) => {
-                let parts: Vec<String> = keys.iter().map(|(key, value)| format!("{key}={}", shown(value))).collect();
+                let parts: Vec<String> =
+                    keys.iter().map(|(key, value)| format!("{key}={}", format_value(value))).collect();
                 write!(f, "[{}]", parts.join(","))
             }
         }
     }
 }
 
-fn order(left: &Value, right: &Value) -> Ordering {
+fn compare_values(left: &Value, right: &Value) -> Ordering {
     match (left, right) {
         (Value::Number(left), Value::Number(right)) => {
             left.as_f64().partial_cmp(&right.as_f64()).unwrap_or(Ordering::Equal)
@@ -94,9 +95,11 @@ impl Ord for PathElement {
         match (self, other) {
             (Self::Field(left), Self::Field(right)) => left.cmp(right),
             (Self::Index(left), Self::Index(right)) => left.cmp(right),
-            (Self::Value(left), Self::Value(right)) => order(left, right),
+            (Self::Value(left), Self::Value(right)) => compare_values(left, right),
             (Self::Key(left), Self::Key(right)) => {
-                let pairs = left.iter().zip(right).map(|((ka, va), (kb, vb))| ka.cmp(kb).then_with(|| order(va, vb)));
+                let pairs = left.iter().zip(right).map(|((left_key, left_value), (right_key, right_value))| {
+                    left_key.cmp(right_key).then_with(|| compare_values(left_value, right_value))
+                });
                 pairs.fold(Ordering::Equal, Ordering::then).then(left.len().cmp(&right.len()))
             }
             _ => self.rank().cmp(&other.rank()),

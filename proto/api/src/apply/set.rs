@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 pub struct FieldSet {
     branches: OnceLock<Vec<Branch>>,
     /// The JSON that the set was read from, while it is unchanged. Otherwise empty.
-    as_read: Map,
+    source_json: Map,
 }
 
 impl PartialEq for FieldSet {
@@ -51,9 +51,12 @@ impl From<Vec<Branch>> for FieldSet {
     fn from(mut branches: Vec<Branch>) -> Self {
         branches.retain(|branch| !branch.is_empty());
         branches.sort_by(|a, b| a.element.cmp(&b.element));
-        for alike in branches.chunk_by_mut(|a, b| a.element.cmp(&b.element).is_eq()).filter(|alike| alike.len() > 1) {
-            let below = alike.iter_mut().map(|branch| std::mem::take(&mut branch.below)).collect();
-            (alike[0].is_member, alike[0].below) = (alike.iter().any(|branch| branch.is_member), below);
+        for duplicates in
+            branches.chunk_by_mut(|a, b| a.element.cmp(&b.element).is_eq()).filter(|duplicates| duplicates.len() > 1)
+        {
+            let below = duplicates.iter_mut().map(|branch| std::mem::take(&mut branch.below)).collect();
+            duplicates[0].is_member = duplicates.iter().any(|branch| branch.is_member);
+            duplicates[0].below = below;
         }
         branches.dedup_by(|later, first| later.element.cmp(&first.element).is_eq());
         FieldSet::of_sorted(branches)
@@ -86,7 +89,7 @@ impl FieldSet {
     }
 
     fn of_sorted(branches: Vec<Branch>) -> Self {
-        FieldSet { branches: branches.into(), as_read: Map::new() }
+        FieldSet { branches: branches.into(), source_json: Map::new() }
     }
 
     /// Reads `fieldsV1`. None when it is not in that form. Stored parts were checked when they were written.
@@ -101,22 +104,22 @@ impl FieldSet {
 
     fn read(fields: &Map) -> Self {
         let has_paths = fields.keys().any(|key| key != ".");
-        FieldSet { branches: OnceLock::new(), as_read: if has_paths { fields.clone() } else { Map::new() } }
+        FieldSet { branches: OnceLock::new(), source_json: if has_paths { fields.clone() } else { Map::new() } }
     }
 
     fn branches(&self) -> &[Branch] {
-        if self.as_read.is_empty() {
+        if self.source_json.is_empty() {
             return self.branches.get().map_or(&[], Vec::as_slice);
         }
         self.branches.get_or_init(|| {
-            let set: FieldSet = self.as_read.iter().filter_map(|(key, inner)| Branch::read(key, inner)).collect();
+            let set: FieldSet = self.source_json.iter().filter_map(|(key, inner)| Branch::read(key, inner)).collect();
             set.branches.into_inner().unwrap_or_default()
         })
     }
 
     fn branches_mut(&mut self) -> &mut Vec<Branch> {
         self.branches();
-        self.as_read.clear();
+        self.source_json.clear();
         self.branches.get_or_init(Vec::new);
         self.branches.get_mut().expect("it was just initialized")
     }
@@ -126,21 +129,23 @@ impl FieldSet {
     }
 
     fn encode(&self, is_member: bool) -> Value {
-        if self.is_empty() || !self.as_read.is_empty() && self.as_read.contains_key(".") == is_member {
-            return Value::Object(self.as_read.clone());
+        let can_reuse_source = || !self.source_json.is_empty() && self.source_json.contains_key(".") == is_member;
+        if self.is_empty() || can_reuse_source() {
+            return Value::Object(self.source_json.clone());
         }
-        let itself = is_member.then(|| (".".to_owned(), Value::Object(Map::new())));
+
+        let own_entry = is_member.then(|| (".".to_owned(), Value::Object(Map::new())));
         let below = |branch: &Branch| (branch.element.encoded(), branch.below.encode(branch.is_member));
-        Value::Object(itself.into_iter().chain(self.branches().iter().map(below)).collect())
+        Value::Object(own_entry.into_iter().chain(self.branches().iter().map(below)).collect())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.as_read.is_empty() && self.branches().is_empty()
+        self.source_json.is_empty() && self.branches().is_empty()
     }
 
     pub fn branch(&self, element: &PathElement) -> Option<&Branch> {
         let branches = self.branches();
-        branches.binary_search_by(|branch| branch.element.cmp(element)).ok().map(|at| &branches[at])
+        branches.binary_search_by(|branch| branch.element.cmp(element)).ok().map(|index| &branches[index])
     }
 
     pub fn union(self, other: FieldSet) -> FieldSet {
@@ -166,17 +171,18 @@ impl FieldSet {
             return false;
         }
 
-        let as_read = self.as_read.clone();
+        let source_json = self.source_json.clone();
         let mut is_changed = false;
         self.branches_mut().retain_mut(|branch| {
             let Some(other_branch) = other.branch(&branch.element) else { return true };
-            is_changed |= branch.below.remove_all(&other_branch.below) || branch.is_member && other_branch.is_member;
+            let has_removed_below = branch.below.remove_all(&other_branch.below);
+            is_changed |= has_removed_below || branch.is_member && other_branch.is_member;
             branch.is_member &= !other_branch.is_member;
             !branch.is_empty()
         });
 
         if !is_changed {
-            self.as_read = as_read;
+            self.source_json = source_json;
         }
         is_changed
     }

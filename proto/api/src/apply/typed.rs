@@ -15,7 +15,7 @@ pub(super) enum NodeKind<'a> {
     List(&'a ListShape),
 }
 
-/// `one` and `other` are the node's old and new values, if present.
+/// `left` and `right` are the node's old and new values, if present.
 pub(super) fn node_kind<'k>(schema: SchemaRef<'k>, left: Option<&Value>, right: Option<&Value>) -> NodeKind<'k> {
     match schema {
         SchemaRef::Open if [left, right].into_iter().flatten().all(Value::is_object) => NodeKind::Map,
@@ -36,8 +36,8 @@ pub(super) fn element(list: &ListShape, item: &Value) -> PathElement {
         ListOwnership::Map(keys) => {
             let mut pairs: Vec<(String, Value)> = Vec::with_capacity(keys.len());
             for key in keys {
-                let found = item.get(key.as_ref()).filter(|value| !value.is_null()).cloned();
-                if let Some(value) = found.or_else(|| key_default(&list.item, key)) {
+                let key_value = item.get(key.as_ref()).filter(|value| !value.is_null()).cloned();
+                if let Some(value) = key_value.or_else(|| key_default(&list.item, key)) {
                     pairs.push((key.to_string(), value));
                 }
             }
@@ -73,12 +73,12 @@ fn is_empty_map(value: &Value) -> bool {
 
 /// Validates an applied configuration and returns one "path: reason" message per error.
 pub(super) fn check(schema: SchemaRef, value: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    check_at(schema, value, &mut Vec::new(), &mut found);
-    found
+    let mut errors = Vec::new();
+    check_at(schema, value, &mut Vec::new(), &mut errors);
+    errors
 }
 
-fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
+fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, errors: &mut Vec<String>) {
     if value.is_null() {
         return;
     }
@@ -95,28 +95,28 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
                 for key in keys {
                     path.push(PathElement::Field(key.clone()));
                     match def.field(key) {
-                        Some(field) => check_at(SchemaRef::of(&field.shape), &map[key], path, found),
+                        Some(field) => check_at(SchemaRef::of(&field.shape), &map[key], path, errors),
                         None if def.open => {}
-                        None => found.push(format!("{}: field not declared in schema", format_path(path))),
+                        None => errors.push(format!("{}: field not declared in schema", format_path(path))),
                     }
                     path.pop();
                 }
             }
-            _ => found.push(expected("map", path)),
+            _ => errors.push(expected("map", path)),
         },
         SchemaRef::Shape(Shape::Map(shape)) => match value {
             Value::Object(map) => {
                 for (key, member) in map {
                     path.push(PathElement::Field(key.clone()));
-                    check_at(SchemaRef::of(&shape.value), member, path, found);
+                    check_at(SchemaRef::of(&shape.value), member, path, errors);
                     path.pop();
                 }
             }
-            _ => found.push(expected("map", path)),
+            _ => errors.push(expected("map", path)),
         },
         SchemaRef::Shape(Shape::List(shape)) => match value {
-            Value::Array(list) => check_list(shape, list, path, found),
-            _ => found.push(expected("list", path)),
+            Value::Array(list) => check_list(shape, list, path, errors),
+            _ => errors.push(expected("list", path)),
         },
         SchemaRef::Open => {}
         SchemaRef::Shape(shape) => {
@@ -129,13 +129,13 @@ fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found
                 _ => ("", true),
             };
             if !is_valid {
-                found.push(expected(type_name, path));
+                errors.push(expected(type_name, path));
             }
         }
     }
 }
 
-fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, found: &mut Vec<String>) {
+fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, errors: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (i, item) in list.iter().enumerate() {
         if shape.ownership == ListOwnership::Atomic {
@@ -144,11 +144,11 @@ fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, fo
             let name = element(shape, item);
             if !seen.insert(name.clone()) {
                 let list_path: String = path.iter().map(|element| element.to_string()).collect();
-                found.push(format!("{list_path}: duplicate entries for key {name}"));
+                errors.push(format!("{list_path}: duplicate entries for key {name}"));
             }
             path.push(name);
         }
-        check_at(SchemaRef::of(&shape.item), item, path, found);
+        check_at(SchemaRef::of(&shape.item), item, path, errors);
         path.pop();
     }
 }
@@ -170,17 +170,17 @@ pub(super) fn field_set(schema: SchemaRef, value: &Value) -> FieldSet {
         NodeKind::Leaf => FieldSet::default(),
         NodeKind::Map => {
             let branch = |(key, member): (&String, &Value)| {
-                let below = schema.field(key);
+                let child_schema = schema.field(key);
                 let is_named = matches!(schema, SchemaRef::Type(def) if def.field(key).is_some());
-                let is_leaf = matches!(node_kind(below, Some(member), None), NodeKind::Leaf);
+                let is_leaf = matches!(node_kind(child_schema, Some(member), None), NodeKind::Leaf);
                 let is_member = is_leaf || member.is_null() || is_empty_map(member) || !is_named;
-                Branch { element: PathElement::Field(key.clone()), is_member, below: field_set(below, member) }
+                Branch { element: PathElement::Field(key.clone()), is_member, below: field_set(child_schema, member) }
             };
             members(Some(value)).into_iter().flatten().map(branch).collect()
         }
         NodeKind::List(list) => {
-            let below = |item| field_set(SchemaRef::of(&list.item), item);
-            let branch = |item| Branch { element: element(list, item), is_member: true, below: below(item) };
+            let item_fields = |item| field_set(SchemaRef::of(&list.item), item);
+            let branch = |item| Branch { element: element(list, item), is_member: true, below: item_fields(item) };
             items(Some(value)).into_iter().flatten().map(branch).collect()
         }
     }
@@ -207,9 +207,9 @@ pub(super) fn merge(schema: SchemaRef, live: Option<&Value>, config: Option<&Val
                 .map(|(key, _)| key)
                 .filter(|key| live_side.is_none_or(|live_side| !live_side.contains_key(*key)));
             for key in keys.chain(added_keys) {
-                let below = schema.field(key);
+                let child_schema = schema.field(key);
                 if let Some(merged) = merge(
-                    below,
+                    child_schema,
                     live_side.and_then(|members| members.get(key)),
                     config_side.and_then(|members| members.get(key)),
                 ) {
@@ -232,26 +232,26 @@ pub(super) fn merge(schema: SchemaRef, live: Option<&Value>, config: Option<&Val
 
 /// Items stay in `live` order, except that items in `config` follow their order in `config`.
 fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value> {
-    let left: Vec<PathElement> = live.iter().map(|i| element(list, i)).collect();
-    let right: Vec<PathElement> = config.iter().map(|i| element(list, i)).collect();
-    let item = SchemaRef::of(&list.item);
+    let live_keys: Vec<PathElement> = live.iter().map(|item| element(list, item)).collect();
+    let config_keys: Vec<PathElement> = config.iter().map(|item| element(list, item)).collect();
+    let item_schema = SchemaRef::of(&list.item);
     // Reversed so that the first of several items with the same key wins.
-    let in_live: HashMap<&PathElement, &Value> = left.iter().zip(live).rev().collect();
-    let in_config: HashSet<&PathElement> = right.iter().collect();
+    let in_live: HashMap<&PathElement, &Value> = live_keys.iter().zip(live).rev().collect();
+    let in_config: HashSet<&PathElement> = config_keys.iter().collect();
 
-    let mut shared = right.iter().filter(|name| in_live.contains_key(name));
+    let mut shared = config_keys.iter().filter(|name| in_live.contains_key(name));
     let mut next_shared = shared.next();
-    let mut done = HashSet::new();
-    let mut out = Vec::with_capacity(left.len().max(right.len()));
+    let mut merged_keys = HashSet::new();
+    let mut out = Vec::with_capacity(live_keys.len().max(config_keys.len()));
     let mut live_index = 0;
     let mut config_index = 0;
 
-    while live_index < left.len() || config_index < right.len() {
-        if live_index < left.len() && config_index < right.len() {
-            let name = &left[live_index];
-            if *name == right[config_index] {
-                done.insert(&right[config_index]);
-                out.extend(merge(item, in_live.get(name).copied(), config.get(config_index)));
+    while live_index < live_keys.len() || config_index < config_keys.len() {
+        if live_index < live_keys.len() && config_index < config_keys.len() {
+            let name = &live_keys[live_index];
+            if *name == config_keys[config_index] {
+                merged_keys.insert(&config_keys[config_index]);
+                out.extend(merge(item_schema, in_live.get(name).copied(), config.get(config_index)));
                 live_index += 1;
                 config_index += 1;
                 next_shared = shared.next();
@@ -263,22 +263,22 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
             }
         }
 
-        if live_index < left.len() {
-            let name = &left[live_index];
+        if live_index < live_keys.len() {
+            let name = &live_keys[live_index];
             if !in_config.contains(name) {
                 out.push(live[live_index].clone());
                 live_index += 1;
                 continue;
             }
-            if done.contains(&name) {
+            if merged_keys.contains(&name) {
                 live_index += 1;
             }
         }
 
-        if config_index < right.len() {
-            let name = &right[config_index];
-            done.insert(name);
-            out.extend(merge(item, in_live.get(name).copied(), config.get(config_index)));
+        if config_index < config_keys.len() {
+            let name = &config_keys[config_index];
+            merged_keys.insert(name);
+            out.extend(merge(item_schema, in_live.get(name).copied(), config.get(config_index)));
             config_index += 1;
             if next_shared == Some(name) {
                 next_shared = shared.next();

@@ -13,14 +13,14 @@ use skiff_json::Value;
 /// Fails with the upstream message if a field is not in the schema, or if the configuration sets an atomic value, which
 /// other managers may have contributed to.
 pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, String> {
-    let known = SchemaRef::Type(schema);
-    let problems = typed::check(known, applied);
+    let schema_ref = SchemaRef::Type(schema);
+    let problems = typed::check(schema_ref, applied);
     if !problems.is_empty() {
         return Err(format!("failed to convert patch object to typed object: {}", problems.join(", ")));
     }
 
     let mut atomic = Vec::new();
-    find_atomic(known, applied, "", &mut atomic);
+    find_atomic(schema_ref, applied, "", &mut atomic);
     if !atomic.is_empty() {
         let atomic_paths = atomic.join(", ");
         return Err(format!(
@@ -28,28 +28,28 @@ pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, S
         ));
     }
 
-    Ok(typed::merge(known, Some(live), Some(applied)).unwrap_or_else(|| live.clone()))
+    Ok(typed::merge(schema_ref, Some(live), Some(applied)).unwrap_or_else(|| live.clone()))
 }
 
-fn find_atomic(known: SchemaRef<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
-    match (known, value) {
+fn find_atomic(schema_ref: SchemaRef<'_>, value: &Value, path: &str, atomic_paths: &mut Vec<String>) {
+    match (schema_ref, value) {
         (SchemaRef::Type(def), Value::Object(members)) => {
             if def.atomic {
-                found.push(path.to_string());
+                atomic_paths.push(path.to_string());
             }
             for (name, member) in members {
                 if let Some(field) = def.field(name) {
-                    find_atomic(SchemaRef::of(&field.shape), member, &format!("{path}.{name}"), found);
+                    find_atomic(SchemaRef::of(&field.shape), member, &format!("{path}.{name}"), atomic_paths);
                 }
             }
         }
-        (SchemaRef::Shape(Shape::Map(map)), Value::Object(_)) if map.atomic => found.push(path.to_string()),
+        (SchemaRef::Shape(Shape::Map(map)), Value::Object(_)) if map.atomic => atomic_paths.push(path.to_string()),
         (SchemaRef::Shape(Shape::List(list)), Value::Array(items)) => {
             if list.ownership == ListOwnership::Atomic {
-                found.push(path.to_string());
+                atomic_paths.push(path.to_string());
             }
-            for (at, item) in items.iter().enumerate() {
-                find_atomic(SchemaRef::of(&list.item), item, &format!("{path}[{at}]"), found);
+            for (index, item) in items.iter().enumerate() {
+                find_atomic(SchemaRef::of(&list.item), item, &format!("{path}[{index}]"), atomic_paths);
             }
         }
         _ => {}

@@ -138,10 +138,10 @@ fn charge_quadratic<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>,
 
 /// Charges for a complete loop up front: the range plus every iteration.
 fn charge_loop<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [budget, item_cost, over] = take(args)?;
-    let charge_loop = over.as_sizer().map_or(1, |over| u64::try_from(*over.size().inner()).unwrap_or(0));
-    charge(&*budget, charge_loop.saturating_mul(units(&*item_cost)).saturating_add(weight(&*over)))?;
-    Ok(over)
+    let [budget, item_cost, range] = take(args)?;
+    let iterations = range.as_sizer().map_or(1, |range| u64::try_from(*range.size().inner()).unwrap_or(0));
+    charge(&*budget, iterations.saturating_mul(units(&*item_cost)).saturating_add(weight(&*range)))?;
+    Ok(range)
 }
 
 /// Charges for one iteration of a loop that may exit early.
@@ -167,21 +167,25 @@ fn weight_at(value: &dyn Val, depth: usize) -> u64 {
         return UNITS.unsigned_abs();
     }
 
-    let inner = |value: &dyn Val| weight_at(value, depth + 1);
+    let child_weight = |value: &dyn Val| weight_at(value, depth + 1);
     if let Some(text) = value.downcast_ref::<CelString<'_>>() {
         return 1 + text.inner().len() as u64 / 10;
     }
     if let Some(items) = value.downcast_ref::<CelList<'_>>() {
-        return 1 + items.inner().iter().map(|item| inner(&**item)).sum::<u64>();
+        return 1 + items.inner().iter().map(|item| child_weight(&**item)).sum::<u64>();
     }
     if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        return 1 + members.inner().iter().map(|(key, member)| inner(key.inner()) + inner(&**member)).sum::<u64>();
+        return 1 + members
+            .inner()
+            .iter()
+            .map(|(key, member)| child_weight(key.inner()) + child_weight(&**member))
+            .sum::<u64>();
     }
     if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
         return 1 + bytes.inner().len() as u64 / 10;
     }
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
-        return 1 + object.field_values().values().map(|field| inner(&**field)).sum::<u64>();
+        return 1 + object.field_values().values().map(|field| child_weight(&**field)).sum::<u64>();
     }
-    value.downcast_ref::<CelOptional<'_>>().and_then(CelOptional::option).map_or(1, inner)
+    value.downcast_ref::<CelOptional<'_>>().and_then(CelOptional::option).map_or(1, child_weight)
 }

@@ -17,7 +17,7 @@ pub(crate) struct AnalyzedExpression<'s> {
 
 impl AnalyzedExpression<'_> {
     pub fn mentions(&self, name: &str) -> bool {
-        self.names.iter().any(|cache| cache == name)
+        self.names.iter().any(|variable| variable == name)
     }
 }
 
@@ -44,11 +44,11 @@ impl BatchCompiler {
     pub fn analyze<'s>(
         &self,
         text: &str,
-        names: &Declarations<'s>,
+        declarations: &Declarations<'s>,
         root: &Declared,
     ) -> Result<AnalyzedExpression<'s>, String> {
         let program = self.program(text)?;
-        let (kind, types) = check::check(program.expression(), program.source_info(), names)?;
+        let (kind, types) = check::check(program.expression(), program.source_info(), declarations)?;
         let cost_max = estimate::cost_max(program.expression(), &types, root);
         Ok(AnalyzedExpression {
             kind,
@@ -58,8 +58,8 @@ impl BatchCompiler {
     }
 
     fn program(&self, text: &str) -> Result<Rc<Program>, String> {
-        if let Some(cache) = self.cache.borrow().get(text) {
-            return Ok(cache.clone());
+        if let Some(program) = self.cache.borrow().get(text) {
+            return Ok(program.clone());
         }
         depth::check(text)?;
         let program = Rc::new(ENVIRONMENT.compile(text).map_err(|errors| errors.to_string())?);

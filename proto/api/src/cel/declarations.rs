@@ -18,27 +18,27 @@ pub(crate) enum ExpectedType {
 }
 
 impl ExpectedType {
-    /// The error message if `found` does not match.
-    fn mismatch(self, found: &Type<'_>) -> Option<String> {
-        let is_named = |found: &Type<'_>, wanted: &str| matches!(found, Type::Named(name) if name == wanted);
-        let (is_right, wanted) = match self {
-            ExpectedType::Bool => (*found == Type::Bool, "bool"),
-            ExpectedType::Text => (*found == Type::String, "string"),
-            ExpectedType::TextOrNull => (matches!(found, Type::String | Type::Null), "one of [string null_type]"),
-            ExpectedType::Object => (is_named(found, "Object"), "Object"),
+    /// The error message if `actual` does not match.
+    fn mismatch(self, actual: &Type<'_>) -> Option<String> {
+        let is_named = |actual: &Type<'_>, expected: &str| matches!(actual, Type::Named(name) if name == expected);
+        let (is_match, expected) = match self {
+            ExpectedType::Bool => (*actual == Type::Bool, "bool"),
+            ExpectedType::Text => (*actual == Type::String, "string"),
+            ExpectedType::TextOrNull => (matches!(actual, Type::String | Type::Null), "one of [string null_type]"),
+            ExpectedType::Object => (is_named(actual, "Object"), "Object"),
             ExpectedType::JsonPatch => (
-                matches!(found, Type::List(item) if **item == Type::Dyn || is_named(item, "JSONPatch")),
+                matches!(actual, Type::List(item) if **item == Type::Dyn || is_named(item, "JSONPatch")),
                 "list(JSONPatch)",
             ),
         };
-        (!is_right && *found != Type::Dyn).then(|| format!("must evaluate to {wanted} but got {found}"))
+        (!is_match && *actual != Type::Dyn).then(|| format!("must evaluate to {expected} but got {actual}"))
     }
 }
 
 /// Compiles an expression and returns the upstream error message, if any.
-pub(crate) fn compile_error(text: &str, names: &Declarations<'_>, form: ExpectedType) -> Option<String> {
-    match compile_typed(text, names) {
-        Ok((_, found)) => form.mismatch(&found),
+pub(crate) fn compile_error(text: &str, declarations: &Declarations<'_>, expected: ExpectedType) -> Option<String> {
+    match compile_typed(text, declarations) {
+        Ok((_, result_type)) => expected.mismatch(&result_type),
         Err(error) => Some(format!("compilation failed: {error}")),
     }
 }
@@ -60,18 +60,18 @@ pub(crate) fn policy_declarations<'s>() -> Declarations<'s> {
 
 /// Variables available to webhook match conditions, which exclude `namespaceObject`.
 pub(crate) fn webhook_declarations<'s>() -> Declarations<'s> {
-    let mut names = policy_declarations();
-    names.retain(|(name, _)| name != "namespaceObject");
-    names
+    let mut declarations = policy_declarations();
+    declarations.retain(|(name, _)| name != "namespaceObject");
+    declarations
 }
 
 /// Declares a variable under `variables` and returns its compile error, if any.
-pub(crate) fn add_variable(names: &mut Declarations<'_>, name: &str, text: &str) -> Option<String> {
-    let (found, error) = match compile_typed(text, names) {
-        Ok((_, found)) => (found, None),
+pub(crate) fn add_variable(declarations: &mut Declarations<'_>, name: &str, text: &str) -> Option<String> {
+    let (result_type, error) = match compile_typed(text, declarations) {
+        Ok((_, result_type)) => (result_type, None),
         Err(error) => (Type::Dyn, Some(format!("compilation failed: {error}"))),
     };
-    names.push((format!("{VARIABLES}.{name}"), found));
+    declarations.push((format!("{VARIABLES}.{name}"), result_type));
     error
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const BYTES_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 250;
 /// Depth that is always safe on a regular server thread.
-const SHALLOW: usize = 10;
+const SHALLOW_DEPTH_MAX: usize = 10;
 /// Maximum combined depth of expressions that reference each other.
 const COMBINED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 /// Sufficient for both limits, even in unoptimized builds. Unused stack pages are never committed.
@@ -25,13 +25,13 @@ impl Depth {
     /// # Errors
     /// Fails if the combined depth exceeds the limit or a thread cannot be spawned.
     pub fn descend<T: Send>(&self, depth: usize, evaluate: impl FnOnce() -> T + Send) -> Result<T, String> {
-        let before = self.0.fetch_add(depth + 1, Ordering::Relaxed);
-        let after = before + depth + 1;
-        let result = if after > COMBINED_DEPTH_MAX {
+        let outer_depth = self.0.fetch_add(depth + 1, Ordering::Relaxed);
+        let total_depth = outer_depth + depth + 1;
+        let result = if total_depth > COMBINED_DEPTH_MAX {
             Err(format!(
                 "variables are nested too deeply: more than {COMBINED_DEPTH_MAX} levels of operators, field selections or brackets"
             ))
-        } else if before <= SHALLOW && after > SHALLOW {
+        } else if outer_depth <= SHALLOW_DEPTH_MAX && total_depth > SHALLOW_DEPTH_MAX {
             with_large_stack(evaluate)
         } else {
             Ok(evaluate())
@@ -64,87 +64,87 @@ pub(super) fn check(text: &str) -> Result<usize, String> {
     if text.len() > BYTES_MAX {
         return Err(format!("expression code point size exceeds limit: size: {}, limit {BYTES_MAX}", text.len()));
     }
-    let found = depth(text);
-    if found > DEPTH_MAX {
+    let nesting = depth(text);
+    if nesting > DEPTH_MAX {
         return Err(format!(
             "expression is nested too deeply: more than {DEPTH_MAX} levels of operators, field selections or brackets"
         ));
     }
-    Ok(found)
+    Ok(nesting)
 }
 
 /// Scanner state for one bracket level.
 #[derive(Default)]
 struct Level {
     /// Count of `?` and `:`, which nest regardless of the operators between them.
-    choices: usize,
+    conditionals: usize,
     /// Operators, field selections and brackets since the last `&&`, `||` or comma.
     count: usize,
     /// Maximum depth inside those brackets.
     inner: usize,
     /// Maximum depth of earlier operands.
-    most: usize,
+    operand_max: usize,
 }
 
 impl Level {
     fn depth(&self) -> usize {
-        self.most.max(self.choices + self.count + self.inner)
+        self.operand_max.max(self.conditionals + self.count + self.inner)
     }
 
-    fn part(&mut self) {
-        *self = Level { most: self.depth(), choices: self.choices, ..Level::default() };
+    fn end_operand(&mut self) {
+        *self = Level { operand_max: self.depth(), conditionals: self.conditionals, ..Level::default() };
     }
 }
 
 /// An upper bound on the nesting depth. Both sides of an operator are counted together.
 fn depth(text: &str) -> usize {
-    let mut around: Vec<Level> = Vec::new();
+    let mut outer_levels: Vec<Level> = Vec::new();
     let mut level = Level::default();
-    let close = |around: &mut Vec<Level>, level: &mut Level| {
-        let Some(mut outer) = around.pop() else { return false };
+    let close = |outer_levels: &mut Vec<Level>, level: &mut Level| {
+        let Some(mut outer) = outer_levels.pop() else { return false };
         outer.inner = outer.inner.max(level.depth());
         *level = outer;
         true
     };
 
     let mut rest = text.chars();
-    let mut before = ' ';
+    let mut previous = ' ';
     let is_word = |character: char| character.is_ascii_alphanumeric() || character == '_';
     while let Some(character) = rest.next() {
         let next = rest.clone().next();
         match character {
-            '"' | '\'' => skip_string_literal(character, before.eq_ignore_ascii_case(&'r'), &mut rest),
+            '"' | '\'' => skip_string_literal(character, previous.eq_ignore_ascii_case(&'r'), &mut rest),
             '/' if next == Some('/') => rest.by_ref().take_while(|character| *character != '\n').for_each(drop),
             '(' | '[' | '{' => {
                 level.count += 1;
-                around.push(std::mem::take(&mut level));
+                outer_levels.push(std::mem::take(&mut level));
             }
             ')' | ']' | '}' => {
-                close(&mut around, &mut level);
+                close(&mut outer_levels, &mut level);
             }
             ',' => {
-                level.part();
-                level.choices = 0;
+                level.end_operand();
+                level.conditionals = 0;
             }
-            '&' | '|' => level.part(),
-            '?' | ':' => level.choices += 1,
+            '&' | '|' => level.end_operand(),
+            '?' | ':' => level.conditionals += 1,
             '+' | '-' | '*' | '/' | '%' | '.' | '<' | '>' | '=' | '!' => level.count += 1,
             // `in` is the only keyword operator.
-            'i' if next == Some('n') && !is_word(before) && !rest.clone().nth(1).is_some_and(is_word) => {
+            'i' if next == Some('n') && !is_word(previous) && !rest.clone().nth(1).is_some_and(is_word) => {
                 level.count += 1
             }
             _ => {}
         }
-        before = character;
+        previous = character;
     }
 
-    while close(&mut around, &mut level) {}
+    while close(&mut outer_levels, &mut level) {}
     level.depth()
 }
 
 /// Skips the rest of a string literal: single or triple quoted, raw or with escapes.
 fn skip_string_literal(quote: char, is_raw: bool, rest: &mut std::str::Chars<'_>) {
-    let end = match rest.as_str().starts_with([quote]) {
+    let closing_quotes = match rest.as_str().starts_with([quote]) {
         true if rest.as_str()[1..].starts_with(quote) => {
             rest.by_ref().take(2).for_each(drop);
             3
@@ -154,7 +154,7 @@ fn skip_string_literal(quote: char, is_raw: bool, rest: &mut std::str::Chars<'_>
     let mut quotes = 0;
     while let Some(character) = rest.next() {
         quotes = if character == quote { quotes + 1 } else { 0 };
-        if quotes == end {
+        if quotes == closing_quotes {
             return;
         }
         if character == '\\' && !is_raw {

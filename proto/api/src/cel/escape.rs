@@ -46,10 +46,10 @@ pub(super) fn unescaped(name: &str) -> String {
         if let Some(after) = rest.strip_prefix(UNDERSCORES) {
             out.push_str("__");
             rest = after;
-        } else if let Some((sign, after)) =
-            ESCAPES.iter().find_map(|(word, sign)| Some((*sign, rest.strip_prefix(word)?)))
+        } else if let Some((character, after)) =
+            ESCAPES.iter().find_map(|(escape, character)| Some((*character, rest.strip_prefix(escape)?)))
         {
-            out.push(sign);
+            out.push(character);
             rest = after;
         } else {
             out.push(first);
@@ -76,8 +76,8 @@ pub(super) fn escaped(name: &str) -> Option<String> {
             rest = after;
             continue;
         }
-        match ESCAPES.iter().find(|(_, sign)| *sign == first) {
-            Some((word, _)) => out.push_str(word),
+        match ESCAPES.iter().find(|(_, character)| *character == first) {
+            Some((escape, _)) => out.push_str(escape),
             None if first.is_ascii_alphanumeric() || first == '_' => out.push(first),
             None => return None,
         }

@@ -22,32 +22,32 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_overload("@map", "@map", vec![LIST_TYPE], map_of_pairs)?;
     env.add_overload("@merged", "@merged", vec![LIST_TYPE], merged)?;
 
-    for (name, loops) in
+    for (name, loop_kind) in
         [("all", Loop::All), ("exists", Loop::Exists), ("exists_one", Loop::One), ("existsOne", Loop::One)]
     {
-        env.add_macro(two_variable_macro(name, 3, loops))?;
+        env.add_macro(two_variable_macro(name, 3, loop_kind))?;
     }
-    for (name, loops) in
+    for (name, loop_kind) in
         [("transformList", Loop::List), ("transformMap", Loop::Map), ("transformMapEntry", Loop::Entries)]
     {
-        env.add_macro(two_variable_macro(name, 3, loops))?;
-        env.add_macro(two_variable_macro(name, 4, loops))?;
+        env.add_macro(two_variable_macro(name, 3, loop_kind))?;
+        env.add_macro(two_variable_macro(name, 4, loop_kind))?;
     }
 
     env.add_macro(Macro::receiver("bind", 3, |helper, target, args| {
         if !target.as_ref().is_some_and(|target| matches!(&target.expr, Expr::Ident(name) if name == "cel")) {
             return Ok(None);
         }
-        let Ok([name, value, inside]) = <[IdedExpr; 3]>::try_from(std::mem::take(args)) else { return Ok(None) };
+        let Ok([name, value, body]) = <[IdedExpr; 3]>::try_from(std::mem::take(args)) else { return Ok(None) };
         let name = variable_name(helper, name)?;
-        Ok(Some(bound(helper, name, value, inside)))
+        Ok(Some(bound(helper, name, value, body)))
     }))?;
     Ok(())
 }
 
-/// Expands `cel.bind(name, value, inside)` to a comprehension with no iterations.
-fn bound(helper: &mut MacroExprHelper<'_>, name: String, value: IdedExpr, inside: IdedExpr) -> IdedExpr {
-    let over = ComprehensionExpr {
+/// Expands `cel.bind(name, value, body)` to a comprehension with no iterations.
+fn bound(helper: &mut MacroExprHelper<'_>, name: String, value: IdedExpr, body: IdedExpr) -> IdedExpr {
+    let comprehension = ComprehensionExpr {
         iter_range: helper.next_expr(Expr::List(ListExpr::new(Vec::new()))),
         iter_var: "@none".into(),
         iter_var2: None,
@@ -55,9 +55,9 @@ fn bound(helper: &mut MacroExprHelper<'_>, name: String, value: IdedExpr, inside
         loop_step: helper.next_expr(Expr::Ident(name.clone())),
         accu_var: name,
         accu_init: value,
-        result: inside,
+        result: body,
     };
-    helper.next_expr(Expr::Comprehension(Box::new(over)))
+    helper.next_expr(Expr::Comprehension(Box::new(comprehension)))
 }
 
 #[derive(Clone, Copy)]
@@ -70,7 +70,7 @@ enum Loop {
     Entries,
 }
 
-fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
+fn two_variable_macro(name: &str, args: usize, loop_kind: Loop) -> Macro {
     Macro::receiver(name, args, move |helper, target, args| {
         let Some(range) = target.take() else { return Ok(None) };
         let mut args = std::mem::take(args).into_iter();
@@ -80,7 +80,7 @@ fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
         let second = args.next();
         let mut builder = ComprehensionBuilder { helper, names };
         let range = builder.call("@pairs", vec![range]);
-        Ok(Some(builder.loops(loops, range, first, second)))
+        Ok(Some(builder.expand(loop_kind, range, first, second)))
     })
 }
 
@@ -97,14 +97,14 @@ struct ComprehensionBuilder<'h, 'e> {
 }
 
 impl ComprehensionBuilder<'_, '_> {
-    fn loops(&mut self, loops: Loop, range: IdedExpr, first: IdedExpr, second: Option<IdedExpr>) -> IdedExpr {
-        match loops {
+    fn expand(&mut self, loop_kind: Loop, range: IdedExpr, first: IdedExpr, second: Option<IdedExpr>) -> IdedExpr {
+        match loop_kind {
             Loop::All => self.fold(range, first, true),
             Loop::Exists => self.fold(range, first, false),
             Loop::One => {
                 let one = self.literal(LiteralValue::Int(1.into()));
-                let found = self.collect(range, Some(first), one);
-                let count = self.call("size", vec![found]);
+                let matches = self.collect(range, Some(first), one);
+                let count = self.call("size", vec![matches]);
                 let one = self.literal(LiteralValue::Int(1.into()));
                 self.call(operators::EQUALS, vec![count, one])
             }
@@ -113,8 +113,8 @@ impl ComprehensionBuilder<'_, '_> {
                     Some(element) => (Some(first), element),
                     None => (None, first),
                 };
-                let element = self.inside(element);
-                let element = if matches!(loops, Loop::Map) {
+                let element = self.bind_variables(element);
+                let element = if matches!(loop_kind, Loop::Map) {
                     let key = self.part(0);
                     self.helper.next_expr(Expr::List(ListExpr::new(vec![key, element])))
                 } else {
@@ -122,7 +122,7 @@ impl ComprehensionBuilder<'_, '_> {
                 };
 
                 let matches = self.collect(range, filter, element);
-                match loops {
+                match loop_kind {
                     Loop::Map => self.call("@map", vec![matches]),
                     Loop::Entries => self.call("@merged", vec![matches]),
                     _ => matches,
@@ -133,12 +133,15 @@ impl ComprehensionBuilder<'_, '_> {
 
     /// `all` and `exists`.
     fn fold(&mut self, range: IdedExpr, predicate: IdedExpr, is_universal: bool) -> IdedExpr {
-        let predicate = self.inside(predicate);
-        let accu = self.ident(RESULT);
-        let seen = self.ident(RESULT);
-        let step =
-            self.call(if is_universal { operators::LOGICAL_AND } else { operators::LOGICAL_OR }, vec![accu, predicate]);
-        let keep_going = if is_universal { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
+        let predicate = self.bind_variables(predicate);
+        let accumulator = self.ident(RESULT);
+        let result_so_far = self.ident(RESULT);
+        let step = self.call(
+            if is_universal { operators::LOGICAL_AND } else { operators::LOGICAL_OR },
+            vec![accumulator, predicate],
+        );
+        let keep_going =
+            if is_universal { result_so_far } else { self.call(operators::LOGICAL_NOT, vec![result_so_far]) };
         let condition = self.call(operators::NOT_STRICTLY_FALSE, vec![keep_going]);
         let init = self.literal(LiteralValue::Boolean(is_universal.into()));
         self.comprehension(range, [init, condition, step])
@@ -147,10 +150,10 @@ impl ComprehensionBuilder<'_, '_> {
     /// Collects `element` for each iteration that passes the filter.
     fn collect(&mut self, range: IdedExpr, filter: Option<IdedExpr>, element: IdedExpr) -> IdedExpr {
         let item = self.helper.next_expr(Expr::List(ListExpr::new(vec![element])));
-        let accu = self.ident(RESULT);
-        let mut step = self.call(operators::ADD, vec![accu, item]);
+        let accumulator = self.ident(RESULT);
+        let mut step = self.call(operators::ADD, vec![accumulator, item]);
         if let Some(filter) = filter {
-            let filter = self.inside(filter);
+            let filter = self.bind_variables(filter);
             let otherwise = self.ident(RESULT);
             step = self.call(operators::CONDITIONAL, vec![filter, step, otherwise]);
         }
@@ -175,19 +178,19 @@ impl ComprehensionBuilder<'_, '_> {
     }
 
     /// Wraps a loop body so that both loop variables are bound.
-    fn inside(&mut self, expression: IdedExpr) -> IdedExpr {
-        let mut inside = expression;
-        for (at, name) in self.names.clone().into_iter().enumerate().rev() {
-            let value = self.part(at);
-            inside = bound(self.helper, name, value, inside);
+    fn bind_variables(&mut self, expression: IdedExpr) -> IdedExpr {
+        let mut body = expression;
+        for (index, name) in self.names.clone().into_iter().enumerate().rev() {
+            let value = self.part(index);
+            body = bound(self.helper, name, value, body);
         }
-        inside
+        body
     }
 
-    fn part(&mut self, at: usize) -> IdedExpr {
+    fn part(&mut self, index: usize) -> IdedExpr {
         let pair = self.ident(PAIR);
-        let at = self.literal(LiteralValue::Int(i64::from(at > 0).into()));
-        self.call(operators::INDEX, vec![pair, at])
+        let index = self.literal(LiteralValue::Int(i64::from(index > 0).into()));
+        self.call(operators::INDEX, vec![pair, index])
     }
 
     fn call(&mut self, function: &str, args: Vec<IdedExpr>) -> IdedExpr {
@@ -209,19 +212,19 @@ fn list<'b, 'v>(items: Vec<Box<dyn Val + 'v>>) -> CowVal<'b, 'v> {
 
 /// Returns index-item pairs for a list, or key-value pairs sorted by key for a map.
 fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [over] = take(args)?;
+    let [collection] = take(args)?;
     let pair = |key: Box<dyn Val + 'v>, value: &Item<'v>| {
         Box::new(CelList::from(vec![key, value.clone()])) as Box<dyn Val + 'v>
     };
 
-    if let Some(items) = over.downcast_ref::<CelList<'v>>() {
+    if let Some(items) = collection.downcast_ref::<CelList<'v>>() {
         let numbered = items.inner().iter().zip(0_i64..);
-        return Ok(list(numbered.map(|(item, at)| pair(Box::new(CelInt::from(at)), item)).collect()));
+        return Ok(list(numbered.map(|(item, index)| pair(Box::new(CelInt::from(index)), item)).collect()));
     }
 
-    let members = over.downcast_ref::<CelMap<'v>>();
+    let members = collection.downcast_ref::<CelMap<'v>>();
     let members =
-        members.ok_or_else(|| ExecutionError::no_such_overload("all", vec![over.get_type().name().into()]))?;
+        members.ok_or_else(|| ExecutionError::no_such_overload("all", vec![collection.get_type().name().into()]))?;
     let mut members: Vec<_> = members.inner().iter().collect();
     members.sort_by(|a, b| a.0.cmp(b.0));
     Ok(list(members.into_iter().map(|(key, value)| pair(key.inner().clone_as_boxed(), value)).collect()))

@@ -37,7 +37,7 @@ fn rewrite(expression: IdedExpr, loops: u32) -> IdedExpr {
     let IdedExpr { id, expr } = expression;
     let expr = match expr {
         Expr::Call(call) => self::call(call, loops),
-        Expr::Comprehension(over) => Expr::Comprehension(Box::new(comprehension(*over, loops))),
+        Expr::Comprehension(loop_expr) => Expr::Comprehension(Box::new(comprehension(*loop_expr, loops))),
         Expr::List(mut list) => {
             list.elements =
                 list.elements.into_iter().map(|item| add_weighing(rewrite(item, loops), "@weigh")).collect();
@@ -81,7 +81,7 @@ fn construction(object: StructExpr, loops: u32) -> Expr {
         EntryExpr::MapEntry(_) => entry(item, loops),
     };
     let fields = Expr::Map(MapExpr { entries: object.entries.into_iter().map(field).collect() });
-    call_expr("@object", vec![literal(LiteralValue::String(object.type_name.into())), bare(fields)])
+    call_expr("@object", vec![literal(LiteralValue::String(object.type_name.into())), without_id(fields)])
 }
 
 fn call(mut call: CallExpr, loops: u32) -> Expr {
@@ -97,11 +97,11 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
             Expr::Call(call)
         }
         operators::ADD => {
-            let is_loop =
+            let is_accumulator =
                 matches!(&call.args[..], [IdedExpr { expr: Expr::Ident(name), .. }, _] if name.starts_with('@'));
             let is_number = call.args.iter().any(|arg| is_scalar(&arg.expr));
-            let sum = bare(Expr::Call(call));
-            if is_loop || is_number { sum.expr } else { add_weighing(sum, "@weigh").expr }
+            let sum = without_id(Expr::Call(call));
+            if is_accumulator || is_number { sum.expr } else { add_weighing(sum, "@weigh").expr }
         }
         operators::EQUALS
         | operators::NOT_EQUALS
@@ -110,9 +110,9 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
         | operators::LESS_EQUALS
         | operators::GREATER
         | operators::GREATER_EQUALS => {
-            let is_short =
+            let has_literal_operand =
                 call.func_name != operators::IN && call.args.iter().any(|arg| matches!(arg.expr, Expr::Literal(_)));
-            if !is_short {
+            if !has_literal_operand {
                 call.args = call.args.into_iter().map(|arg| add_weighing(arg, "@weigh")).collect();
             }
             Expr::Call(call)
@@ -140,37 +140,38 @@ fn function(mut call: CallExpr) -> Expr {
         call.target = call.target.map(|target| Box::new(add_weighing(*target, meter)));
         if let Some((_, metered_name)) = EXPENSIVE.iter().find(|(name, _)| *name == call.func_name) {
             call.func_name = (*metered_name).to_string();
-            call.args.push(bare(Expr::Ident(BUDGET.into())));
+            call.args.push(without_id(Expr::Ident(BUDGET.into())));
         }
     }
 
     // The argument is only a number, so charge for the resulting list.
     if target.as_deref() == Some("lists.range") {
-        add_weighing(bare(Expr::Call(call)), meter).expr
+        add_weighing(without_id(Expr::Call(call)), meter).expr
     } else {
         Expr::Call(call)
     }
 }
 
-fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
-    let item_cost =
-        literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into()));
+fn comprehension(mut comprehension: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
+    let item_cost = literal(LiteralValue::Int(
+        i64::from(nodes(&comprehension.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into(),
+    ));
 
-    over.accu_init = rewrite(over.accu_init, loops);
-    over.iter_range = rewrite(over.iter_range, loops);
-    over.loop_step = rewrite(over.loop_step, loops + 1);
-    over.result = rewrite(over.result, loops + 1);
+    comprehension.accu_init = rewrite(comprehension.accu_init, loops);
+    comprehension.iter_range = rewrite(comprehension.iter_range, loops);
+    comprehension.loop_step = rewrite(comprehension.loop_step, loops + 1);
+    comprehension.result = rewrite(comprehension.result, loops + 1);
 
-    match over.loop_cond.expr {
+    match comprehension.loop_cond.expr {
         // `cel.bind`: a comprehension with no iterations.
-        Expr::Literal(LiteralValue::Boolean(ref goes_on)) if !*goes_on.inner() => {}
-        Expr::Literal(_) => over.iter_range = charge_call("@turns", vec![item_cost, over.iter_range]),
+        Expr::Literal(LiteralValue::Boolean(ref should_continue)) if !*should_continue.inner() => {}
+        Expr::Literal(_) => comprehension.iter_range = charge_call("@turns", vec![item_cost, comprehension.iter_range]),
         _ => {
-            over.loop_cond = charge_call("@turn", vec![item_cost, over.loop_cond]);
-            over.iter_range = add_weighing(over.iter_range, "@weigh");
+            comprehension.loop_cond = charge_call("@turn", vec![item_cost, comprehension.loop_cond]);
+            comprehension.iter_range = add_weighing(comprehension.iter_range, "@weigh");
         }
     }
-    over
+    comprehension
 }
 
 /// Counts the nodes of an expression, excluding nested loop bodies, which are charged separately.
@@ -180,7 +181,7 @@ fn nodes(expression: &IdedExpr) -> u32 {
         Expr::Call(call) => call.target.as_deref().map_or(0, nodes) + total_nodes(&call.args),
         Expr::List(list) => total_nodes(&list.elements),
         Expr::Select(select) => nodes(&select.operand),
-        Expr::Comprehension(over) => nodes(&over.accu_init) + nodes(&over.result),
+        Expr::Comprehension(comprehension) => nodes(&comprehension.accu_init) + nodes(&comprehension.result),
         Expr::Map(map) => map.entries.iter().map(|entry| entry_nodes(&entry.expr)).sum(),
         Expr::Struct(object) => object.entries.iter().map(|entry| entry_nodes(&entry.expr)).sum(),
         _ => 0,
@@ -204,8 +205,8 @@ fn add_weighing(expression: IdedExpr, function: &str) -> IdedExpr {
 }
 
 fn charge_call(function: &str, args: Vec<IdedExpr>) -> IdedExpr {
-    let budget = bare(Expr::Ident(BUDGET.into()));
-    bare(call_expr(function, std::iter::once(budget).chain(args).collect()))
+    let budget = without_id(Expr::Ident(BUDGET.into()));
+    without_id(call_expr(function, std::iter::once(budget).chain(args).collect()))
 }
 
 fn call_expr(function: &str, args: Vec<IdedExpr>) -> Expr {
@@ -213,9 +214,9 @@ fn call_expr(function: &str, args: Vec<IdedExpr>) -> Expr {
 }
 
 fn literal(value: LiteralValue) -> IdedExpr {
-    bare(Expr::Literal(value))
+    without_id(Expr::Literal(value))
 }
 
-fn bare(expr: Expr) -> IdedExpr {
+fn without_id(expr: Expr) -> IdedExpr {
     IdedExpr { id: 0, expr }
 }

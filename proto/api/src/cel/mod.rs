@@ -86,8 +86,8 @@ impl Program {
     /// # Errors
     /// See [`compile_typed`].
     pub fn compile(text: &str, variables: &[&str]) -> Result<Program, String> {
-        let names = variables.iter().map(|name| (name.to_string(), Type::Dyn)).collect();
-        compile_typed(text, &names).map(|(program, _)| program)
+        let declarations = variables.iter().map(|name| (name.to_string(), Type::Dyn)).collect();
+        compile_typed(text, &declarations).map(|(program, _)| program)
     }
 
     pub fn mentions(&self, variable: &str) -> bool {
@@ -142,15 +142,15 @@ impl Program {
 ///
 /// # Errors
 /// Returns syntax and type errors with the upstream messages.
-pub(crate) fn compile_typed<'s>(text: &str, names: &Declarations<'s>) -> Result<(Program, Type<'s>), String> {
+pub(crate) fn compile_typed<'s>(text: &str, declarations: &Declarations<'s>) -> Result<(Program, Type<'s>), String> {
     let depth = depth::check(text)?;
-    let read = || {
+    let compile = || {
         let program = ENVIRONMENT.compile(text).map_err(|errors| errors.to_string())?;
-        let (found, _) = check::check(program.expression(), program.source_info(), names)?;
+        let (result_type, _) = check::check(program.expression(), program.source_info(), declarations)?;
         let mentions = program.references().variables().into_iter().map(String::from).collect();
-        Ok((Program { expression: meter::metered(program.expression().clone()), mentions, depth }, found))
+        Ok((Program { expression: meter::metered(program.expression().clone()), mentions, depth }, result_type))
     };
-    depth::with_large_stack(read).flatten()
+    depth::with_large_stack(compile).flatten()
 }
 
 fn to_eval_result(value: &dyn Val) -> EvalResult {
@@ -189,8 +189,8 @@ fn error_message(error: ExecutionError) -> String {
         ExecutionError::DivisionByZero(_) => "division by zero".into(),
         ExecutionError::RemainderByZero(_) => "modulus by zero".into(),
         ExecutionError::Overflow(..) => "integer overflow".into(),
-        ExecutionError::IndexOutOfBounds(at) => match at {
-            Value::Int(at) => format!("index out of bounds: {at}"),
+        ExecutionError::IndexOutOfBounds(index) => match index {
+            Value::Int(index) => format!("index out of bounds: {index}"),
             _ => "index out of bounds".into(),
         },
         ExecutionError::NoSuchOverload(_)

@@ -46,7 +46,7 @@ impl<'p> Scope<'p> {
 
     /// Binds a name, replacing any previous value.
     pub fn set(&mut self, name: &'static str, value: Box<dyn Val>) {
-        self.values.retain(|(known, _)| *known != name);
+        self.values.retain(|(bound_name, _)| *bound_name != name);
         self.values.push((name, value));
     }
 
@@ -112,7 +112,7 @@ impl VariableResolver for Scope<'_> {
         if let Some(variable) = name.strip_prefix("variables.") {
             return self.variable(variable);
         }
-        self.values.iter().find(|(known, _)| *known == name).map(|(_, value)| CowVal::Borrowed(&**value))
+        self.values.iter().find(|(bound_name, _)| *bound_name == name).map(|(_, value)| CowVal::Borrowed(&**value))
     }
 }
 
@@ -148,8 +148,8 @@ impl Indexer for VariablesObject<'_> {
         Self: 'v,
     {
         let name = name.downcast_ref::<CelString<'_>>().map(CelString::inner).unwrap_or_default();
-        let known = self.0.0.iter().find(|variable| variable.name == name);
-        match known.map(|variable| variable.value.get()) {
+        let variable = self.0.0.iter().find(|variable| variable.name == name);
+        match variable.map(|variable| variable.value.get()) {
             None => Err(ExecutionError::no_such_key(name)),
             Some(Some(Err(error))) => Err(ExecutionError::function_error(VARIABLES, error)),
             // Only presence tests reach this case.

@@ -44,22 +44,22 @@ impl ValueSchema for Untyped {
 }
 
 /// Converts JSON to a CEL value. Strings with a known format become timestamps, durations or bytes.
-pub(crate) fn from_json(value: &Value, typed: &dyn ValueSchema) -> Box<dyn Val> {
+pub(crate) fn from_json(value: &Value, schema: &dyn ValueSchema) -> Box<dyn Val> {
     match value {
         Value::Null => Box::new(CelNull),
         Value::Bool(flag) => Box::new(CelBool::from(*flag)),
         Value::Number(number) => match number.as_i64() {
-            Some(integer) if !typed.is_double() => Box::new(CelInt::from(integer)),
+            Some(integer) if !schema.is_double() => Box::new(CelInt::from(integer)),
             _ => Box::new(CelDouble::from(number.as_f64().unwrap_or(f64::MAX))),
         },
-        Value::String(text) => from_string(text, typed.format()),
+        Value::String(text) => from_string(text, schema.format()),
         Value::Array(items) => {
-            let inner = typed.item().unwrap_or(&Untyped);
+            let inner = schema.item().unwrap_or(&Untyped);
             Box::new(CelList::from(items.iter().map(|item| from_json(item, inner)).collect::<Vec<_>>()))
         }
         Value::Object(members) => {
             let entry = |(name, value): (&String, &Value)| {
-                let inner = typed.member(name).or_else(|| typed.additional()).unwrap_or(&Untyped);
+                let inner = schema.member(name).or_else(|| schema.additional()).unwrap_or(&Untyped);
                 (CelMapKey::from(name.clone()), from_json(value, inner))
             };
             Box::new(CelMap::from(members.iter().map(entry).collect::<HashMap<_, _>>()))
@@ -69,14 +69,14 @@ pub(crate) fn from_json(value: &Value, typed: &dyn ValueSchema) -> Box<dyn Val> 
 
 fn from_string(text: &str, format: &str) -> Box<dyn Val> {
     let time = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok();
-    let read: Option<Box<dyn Val>> = match format {
-        "date-time" => time(text).map(|at| Box::new(CelTimestamp::from(at)) as _),
-        "date" => time(&format!("{text}T00:00:00Z")).map(|at| Box::new(CelTimestamp::from(at)) as _),
+    let typed_value: Option<Box<dyn Val>> = match format {
+        "date-time" => time(text).map(|time| Box::new(CelTimestamp::from(time)) as _),
+        "date" => time(&format!("{text}T00:00:00Z")).map(|time| Box::new(CelTimestamp::from(time)) as _),
         "duration" => duration(text).map(|duration| Box::new(CelDuration::from(duration)) as _),
         "byte" => skiff_types::base64::decode(text).map(|bytes| Box::new(CelBytes::from(bytes)) as _),
         _ => None,
     };
-    read.unwrap_or_else(|| Box::new(CelString::from(text.to_string())))
+    typed_value.unwrap_or_else(|| Box::new(CelString::from(text.to_string())))
 }
 
 /// Converts a CEL value to JSON.
@@ -119,7 +119,7 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
         .or_else(|| {
             value
                 .downcast_ref::<CelTimestamp>()
-                .map(|at| at.inner().to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true).into())
+                .map(|time| time.inner().to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true).into())
         })
         .or_else(|| value.downcast_ref::<CelDuration>().map(|duration| seconds(*duration.inner()).into()))
         .ok_or_else(|| format!("a value of type {} cannot be converted to JSON", value.get_type().name()))
@@ -128,10 +128,10 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
 /// Calls `visit` with the path and type name of every object constructed in an expression. For a correct object the two
 /// are equal, such as `Object.spec`.
 pub(crate) fn visit_typed_objects(value: &dyn Val, visit: &mut dyn FnMut(&str, &str)) {
-    parts_at(value, "Object", visit);
+    visit_objects_at(value, "Object", visit);
 }
 
-fn parts_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
+fn visit_objects_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
         let is_patch = object.name() == "JSONPatch";
         if !is_patch {
@@ -141,28 +141,29 @@ fn parts_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
             // A JSONPatch value may be any sub-object, so the path restarts at its type name.
             if is_patch {
                 let root = field.downcast_ref::<CelStruct<'_>>().map_or(path, CelStruct::name).to_string();
-                parts_at(&*field, &root, visit);
+                visit_objects_at(&*field, &root, visit);
             } else {
-                parts_at(&*field, &format!("{path}.{name}"), visit);
+                visit_objects_at(&*field, &format!("{path}.{name}"), visit);
             }
         }
     } else if let Some(items) = value.downcast_ref::<CelList<'_>>() {
         for item in items.inner().iter() {
-            parts_at(&**item, path, visit);
+            visit_objects_at(&**item, path, visit);
         }
     } else if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
         for member in members.inner().values() {
-            parts_at(&**member, path, visit);
+            visit_objects_at(&**member, path, visit);
         }
     }
 }
 
 /// Formats a duration for JSON: `90s`, `1.5s`.
 fn seconds(duration: chrono::Duration) -> String {
-    let integer = duration.num_seconds();
-    let rest = duration.subsec_nanos().abs();
-    let fraction = if rest == 0 { String::new() } else { format!(".{rest:09}").trim_end_matches('0').to_string() };
-    format!("{integer}{fraction}s")
+    let whole_seconds = duration.num_seconds();
+    let nanoseconds = duration.subsec_nanos().abs();
+    let fraction =
+        if nanoseconds == 0 { String::new() } else { format!(".{nanoseconds:09}").trim_end_matches('0').to_string() };
+    format!("{whole_seconds}{fraction}s")
 }
 
 /// Parses a Go duration: `1h30m`, `-1.5s`.

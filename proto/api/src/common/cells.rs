@@ -38,7 +38,7 @@ pub fn human_duration(seconds: i64) -> String {
 /// Time since the timestamp at `path`, or `<unknown>` if it is missing.
 pub fn since(object: &Value, path: &[&str], now: Timestamp) -> String {
     match meta::time_at(object, path) {
-        Some(at) => human_duration(now.duration_since(at).as_secs()),
+        Some(time) => human_duration(now.duration_since(time).as_secs()),
         None => UNKNOWN.into(),
     }
 }
@@ -58,10 +58,10 @@ pub fn text(object: &Value, path: &[&str]) -> Value {
     meta::str_at(object, path).into()
 }
 
-/// The string at `path`, or `other` if it is missing.
-pub fn text_or(object: &Value, path: &[&str], other: &str) -> Value {
-    let found = meta::str_at(object, path);
-    if found.is_empty() { other.into() } else { found.into() }
+/// The string at `path`, or `placeholder` if it is missing.
+pub fn text_or(object: &Value, path: &[&str], placeholder: &str) -> Value {
+    let text = meta::str_at(object, path);
+    if text.is_empty() { placeholder.into() } else { text.into() }
 }
 
 /// The integer at `path`, or 0 if it is missing.
@@ -69,12 +69,12 @@ pub fn number(object: &Value, path: &[&str]) -> i64 {
     meta::i64_at(object, path).unwrap_or(0)
 }
 
-/// An integer or a string (percentages), else `other`.
-pub fn int_or_string(object: &Value, path: &[&str], other: &str) -> Value {
+/// An integer or a string (percentages), else `placeholder`.
+pub fn int_or_string(object: &Value, path: &[&str], placeholder: &str) -> Value {
     match meta::at(object, path) {
         Some(Value::String(text)) => text.clone().into(),
         Some(Value::Number(number)) => number.to_string().into(),
-        _ => other.into(),
+        _ => placeholder.into(),
     }
 }
 

@@ -42,8 +42,8 @@ pub(crate) type Errors = Vec<FieldError>;
 /// Reports an item's error with the full list as its value. Only an object's first errors include the list, because one
 /// copy per item could exhaust memory.
 pub(crate) fn invalid_among(errors: &mut Errors, path: &Path, list: &[Value], detail: impl Into<String>) {
-    const FIRST: usize = 16;
-    errors.push(if errors.len() < FIRST {
+    const DETAILED_ERRORS_MAX: usize = 16;
+    errors.push(if errors.len() < DETAILED_ERRORS_MAX {
         FieldError::invalid(path, list, detail)
     } else {
         FieldError::invalid_without_value(path, detail)
@@ -189,10 +189,8 @@ pub(crate) fn local_non_reserved_path(errors: &mut Errors, target: &str, path: &
 pub(crate) fn int_or_percent(errors: &mut Errors, value: &Value, path: &Path) {
     match value {
         Value::String(text) => {
-            if !text
-                .strip_suffix('%')
-                .is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
-            {
+            let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+            if !text.strip_suffix('%').is_some_and(is_number) {
                 errors.push(FieldError::invalid(path, text.clone(), "must be an integer or percentage (e.g '5%')"));
             }
         }

@@ -25,12 +25,12 @@ pub(crate) const SELECTOR: Spec = ("Selector", "string", 1, "Labels that select 
 
 /// Builds columns from compact definitions.
 pub fn columns_from_specs(specs: &[Spec]) -> Vec<Column> {
-    let head = |(name, type_, priority, description): &Spec| Column {
+    let to_column = |(name, type_, priority, description): &Spec| Column {
         name: (*name).into(),
         type_: (*type_).into(),
         format: String::new(),
         description: (*description).into(),
         priority: *priority,
     };
-    specs.iter().map(head).collect()
+    specs.iter().map(to_column).collect()
 }

@@ -12,28 +12,28 @@ pub type NameRule = fn(&str, bool) -> Vec<String>;
 /// Maximum total size of all annotations, in bytes.
 const ANNOTATIONS_MAX: usize = 256 * 1024;
 /// Groups in which upstream accepts finalizers without a domain.
-const ANY_FINALIZER: [&str; 4] =
+const UNQUALIFIED_FINALIZER_GROUPS: [&str; 4] =
     ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "node.k8s.io"];
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "foregroundDeletion", "orphan"];
 
-pub(crate) fn subdomain(name: &str, prefix: bool) -> Vec<String> {
-    if prefix { names::dns1123_subdomain(&names::mask_trailing_dash(name)) } else { names::dns1123_subdomain(name) }
+pub(crate) fn subdomain(name: &str, is_prefix: bool) -> Vec<String> {
+    if is_prefix { names::dns1123_subdomain(&names::mask_trailing_dash(name)) } else { names::dns1123_subdomain(name) }
 }
 
-pub(crate) fn label(name: &str, prefix: bool) -> Vec<String> {
-    if prefix { names::dns1123_label(&names::mask_trailing_dash(name)) } else { names::dns1123_label(name) }
+pub(crate) fn label(name: &str, is_prefix: bool) -> Vec<String> {
+    if is_prefix { names::dns1123_label(&names::mask_trailing_dash(name)) } else { names::dns1123_label(name) }
 }
 
 /// RBAC kinds accept any valid path segment.
-pub(crate) fn segment(name: &str, prefix: bool) -> Vec<String> {
-    if prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
+pub(crate) fn segment(name: &str, is_prefix: bool) -> Vec<String> {
+    if is_prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
 }
 
 pub(crate) fn create(errors: &mut Errors, is_namespaced: bool, object: &Value, rule: NameRule) {
     let path = Path::new("metadata");
-    let generate = meta::generate_name(object);
-    if !generate.is_empty() {
-        invalid_all(errors, &path.child("generateName"), generate, rule(generate, true));
+    let generate_name = meta::generate_name(object);
+    if !generate_name.is_empty() {
+        invalid_all(errors, &path.child("generateName"), generate_name, rule(generate_name, true));
     }
 
     let name = meta::name(object);
@@ -66,9 +66,9 @@ pub(crate) fn create(errors: &mut Errors, is_namespaced: bool, object: &Value, r
 
 /// The rules for new objects that most kinds also apply to an update.
 pub(crate) fn revalidate(errors: &mut Errors, object: &Value, rule: NameRule) {
-    let generate = meta::generate_name(object);
-    if !generate.is_empty() {
-        invalid_all(errors, &Path::new("metadata.generateName"), generate, rule(generate, true));
+    let generate_name = meta::generate_name(object);
+    if !generate_name.is_empty() {
+        invalid_all(errors, &Path::new("metadata.generateName"), generate_name, rule(generate_name, true));
     }
     finalizer_domains(errors, object);
 }
@@ -88,8 +88,8 @@ pub(crate) fn of_template(errors: &mut Errors, template: &Value, path: &Path) {
 
 pub(crate) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     update_common(errors, new, old);
-    let generate = meta::generate_name(new);
-    invalid_all(errors, &Path::new("metadata.generateName"), generate, segment(generate, true));
+    let generate_name = meta::generate_name(new);
+    invalid_all(errors, &Path::new("metadata.generateName"), generate_name, segment(generate_name, true));
     finalizers(errors, new, &Path::new("metadata").child("finalizers"));
     // Upstream checks a Lease's finalizers only on create.
     if meta::kind(new) != "Lease" {
@@ -117,11 +117,12 @@ pub(crate) fn update_common(errors: &mut Errors, new: &Value, old: &Value) {
     }
 
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        let before = meta::at(old, &["metadata", key]);
-        let after = meta::at(new, &["metadata", key]);
-        let set = |value: Option<&Value>| value.filter(|value| !value.is_null() && value.as_str() != Some("")).cloned();
-        if set(before) != set(after) {
-            errors.push(FieldError::invalid(path.child(key), after.cloned().unwrap_or(Value::Null), IMMUTABLE));
+        let old_value = meta::at(old, &["metadata", key]);
+        let new_value = meta::at(new, &["metadata", key]);
+        let non_empty =
+            |value: Option<&Value>| value.filter(|value| !value.is_null() && value.as_str() != Some("")).cloned();
+        if non_empty(old_value) != non_empty(new_value) {
+            errors.push(FieldError::invalid(path.child(key), new_value.cloned().unwrap_or(Value::Null), IMMUTABLE));
         }
     }
 
@@ -203,7 +204,7 @@ fn finalizer_domains(errors: &mut Errors, object: &Value) {
     let path = Path::new("metadata.finalizers");
     let (group, _) = split_api_version(meta::api_version(object));
     // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
-    let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
+    let requires_domain = crate::schema::is_builtin_group(group) && !UNQUALIFIED_FINALIZER_GROUPS.contains(&group);
 
     for (i, name) in finalizers.iter().enumerate().filter(|_| requires_domain) {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {

@@ -14,19 +14,19 @@ const VOLUMES: &[(&str, &str)] =
     &[("iscsi", "this volume type is supported only through a CSI driver, so the pod will not start")];
 
 /// Adds `text` for writes to the main resource only.
-pub(crate) fn on_main_resource(found: &mut Vec<String>, subresource: &str, text: &str) {
+pub(crate) fn on_main_resource(warnings: &mut Vec<String>, subresource: &str, text: &str) {
     if subresource.is_empty() {
-        found.push(text.into());
+        warnings.push(text.into());
     }
 }
 
 /// Adds warnings for the pod spec at `path`.
-pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, path: &str) {
+pub(crate) fn pod(warnings: &mut Vec<String>, spec: Option<&Value>, path: &str) {
     let Some(spec) = spec else { return };
     let is_set = |value: &Value, key: &str| value.get(key).is_some_and(|value| !value.is_null());
     for (i, volume) in meta::list_at(spec, &["volumes"]).iter().enumerate() {
         let unmounted = VOLUMES.iter().filter(|(source, _)| is_set(volume, source));
-        found.extend(unmounted.map(|(source, text)| format!("{path}.volumes[{i}].{source}: {text}")));
+        warnings.extend(unmounted.map(|(source, text)| format!("{path}.volumes[{i}].{source}: {text}")));
     }
 }
 

@@ -22,9 +22,9 @@ impl Approval {
     /// Returns `None` if the group is not protected.
     pub fn of(definition: &Value) -> Option<Approval> {
         let group = meta::str_at(definition, &["spec", "group"]);
-        let is_below =
+        let is_in_domain =
             |domain: &str| group == domain || group.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
-        if !["k8s.io", "kubernetes.io"].into_iter().any(is_below) {
+        if !["k8s.io", "kubernetes.io"].into_iter().any(is_in_domain) {
             return None;
         }
 
@@ -50,10 +50,12 @@ impl Approval {
     /// The condition's message.
     pub fn message(self, definition: &Value) -> String {
         let annotation = meta::annotation(definition, ANNOTATION).unwrap_or_default();
-        let wanted = format!("protected groups must have approval annotation {ANNOTATION:?}");
+        let requirement = format!("protected groups must have approval annotation {ANNOTATION:?}");
         match self {
-            Approval::Missing => format!("{wanted}, {SEE}"),
-            Approval::Invalid => format!("{wanted} with either a URL or a reason starting with \"unapproved\", {SEE}"),
+            Approval::Missing => format!("{requirement}, {SEE}"),
+            Approval::Invalid => {
+                format!("{requirement} with either a URL or a reason starting with \"unapproved\", {SEE}")
+            }
             Approval::Unapproved => format!("not approved: {annotation:?}"),
             Approval::Approved => format!("approved in {annotation}"),
         }

@@ -35,19 +35,24 @@ impl Conversion {
         if conversion.strategy != "Webhook" {
             return None;
         }
-        let supported = |version: &String| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        let supported_version = |version: &String| ["v1", "v1beta1"].into_iter().find(|supported| version == supported);
         Some(Conversion {
             endpoint: WebhookEndpoint::read(&conversion.webhook.client_config).map_err(String::from),
-            review_version: conversion.webhook.conversion_review_versions.iter().find_map(supported).unwrap_or("v1"),
+            review_version: conversion
+                .webhook
+                .conversion_review_versions
+                .iter()
+                .find_map(supported_version)
+                .unwrap_or("v1"),
         })
     }
 
     /// Builds the `ConversionReview` request for `objects`.
-    pub fn build_request(&self, uid: &str, desired: &str, objects: &[Value]) -> Value {
+    pub fn build_request(&self, uid: &str, desired_version: &str, objects: &[Value]) -> Value {
         json!({
             "kind": "ConversionReview",
             "apiVersion": api_version(GROUP, self.review_version),
-            "request": {"uid": uid, "desiredAPIVersion": desired, "objects": objects},
+            "request": {"uid": uid, "desiredAPIVersion": desired_version, "objects": objects},
         })
     }
 
@@ -58,17 +63,17 @@ impl Conversion {
     pub fn parse_response(
         &self,
         uid: &str,
-        desired: &str,
-        sent: &[Value],
+        desired_version: &str,
+        originals: &[Value],
         body: &[u8],
     ) -> Result<Vec<Value>, InvalidConversion> {
         let review: Value = skiff_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
         let converted = self.read_response(uid, review).map_err(|reason| format!("failed: {reason}"))?;
-        if converted.len() != sent.len() {
-            return Err(format!("returned {} objects, expected {}", converted.len(), sent.len()).into());
+        if converted.len() != originals.len() {
+            return Err(format!("returned {} objects, expected {}", converted.len(), originals.len()).into());
         }
-        let checked = sent.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
-            let checked = check_converted(original, converted, desired);
+        let checked = originals.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
+            let checked = check_converted(original, converted, desired_version);
             checked.map_err(|reason| format!("returned invalid converted object at index {index}: {reason}"))
         });
         Ok(checked.collect::<Result<_, String>>()?)
@@ -79,9 +84,9 @@ impl Conversion {
         let response =
             review.get_mut("response").filter(|response| response.is_object()).ok_or("no response provided")?;
 
-        let returned = meta::str_at(response, &["uid"]);
-        if returned != uid {
-            return Err(format!("expected response.uid={uid:?}, got {returned:?}"));
+        let response_uid = meta::str_at(response, &["uid"]);
+        if response_uid != uid {
+            return Err(format!("expected response.uid={uid:?}, got {response_uid:?}"));
         }
         match (meta::str_at(response, &["result", "status"]), meta::str_at(response, &["result", "message"])) {
             ("Success", _) => {}
@@ -102,27 +107,27 @@ pub fn failed(object: &Value, reason: &str) -> String {
 }
 
 /// Validates a converted object and restores the original metadata. A webhook may change only labels and annotations.
-fn check_converted(original: &Value, mut converted: Value, desired: &str) -> Result<Value, String> {
-    let found = meta::api_version(&converted);
-    if found != desired {
-        return Err(format!("invalid groupVersion (expected {desired}, received {found})"));
+fn check_converted(original: &Value, mut converted: Value, desired_version: &str) -> Result<Value, String> {
+    let api_version = meta::api_version(&converted);
+    if api_version != desired_version {
+        return Err(format!("invalid groupVersion (expected {desired_version}, received {api_version})"));
     }
-    for (field, before, after) in [
+    for (field, original_value, converted_value) in [
         ("kind", meta::kind(original), meta::kind(&converted)),
         ("name", meta::name(original), meta::name(&converted)),
         ("namespace", meta::namespace(original), meta::namespace(&converted)),
         ("UID", meta::uid(original), meta::uid(&converted)),
     ] {
-        if before != after {
-            return Err(format!("must have the same {field}: {before} != {after}"));
+        if original_value != converted_value {
+            return Err(format!("must have the same {field}: {original_value} != {converted_value}"));
         }
     }
 
-    let returned =
+    let converted_metadata =
         converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     for key in ["labels", "annotations"] {
-        match returned.get(key).filter(|map| !map.is_null()) {
+        match converted_metadata.get(key).filter(|map| !map.is_null()) {
             None => {
                 metadata.shift_remove(key);
             }

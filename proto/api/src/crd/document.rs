@@ -16,19 +16,19 @@ use std::sync::OnceLock;
 /// The OpenAPI v3 schema of an object.
 pub struct Document {
     packed: Box<[u8]>,
-    read: OnceLock<Parts>,
+    parsed: OnceLock<ParsedSchema>,
 }
 
-struct Parts {
+struct ParsedSchema {
     fields: TypeDef,
     constraints: Constraints,
     /// `None` if no field has a default.
     defaulted: Option<Defaulted>,
 }
 
-impl Parts {
-    fn of(fields: TypeDef, schema: &Value) -> Parts {
-        Parts { defaulted: Defaulted::of(&fields), constraints: Constraints::read(schema), fields }
+impl ParsedSchema {
+    fn of(fields: TypeDef, schema: &Value) -> ParsedSchema {
+        ParsedSchema { defaulted: Defaulted::of(&fields), constraints: Constraints::read(schema), fields }
     }
 }
 
@@ -38,7 +38,7 @@ impl Document {
         let mut packed = Vec::new();
         // Reading from memory cannot fail.
         let _ = DeflateEncoder::new(text, Compression::fast()).read_to_end(&mut packed);
-        Document { packed: packed.into(), read: OnceLock::new() }
+        Document { packed: packed.into(), parsed: OnceLock::new() }
     }
 
     /// Parses and stores a schema.
@@ -46,8 +46,8 @@ impl Document {
     /// # Errors
     /// See [`TypeDef::from_openapi`].
     pub fn new(schema: &Value) -> Result<Document, NotStructural> {
-        let parts = Parts::of(TypeDef::from_openapi(schema)?, schema);
-        Ok(Document { read: OnceLock::from(parts), ..Document::packed(schema.to_string().as_bytes()) })
+        let parts = ParsedSchema::of(TypeDef::from_openapi(schema)?, schema);
+        Ok(Document { parsed: OnceLock::from(parts), ..Document::packed(schema.to_string().as_bytes()) })
     }
 
     /// The original schema, including descriptions and other documentation-only fields.
@@ -70,12 +70,12 @@ impl Document {
         self.parts().defaulted.as_ref().is_some_and(|defaulted| defaulted.lacks(json))
     }
 
-    fn parts(&self) -> &Parts {
-        self.read.get_or_init(|| {
+    fn parts(&self) -> &ParsedSchema {
+        self.parsed.get_or_init(|| {
             let schema = self.schema();
             // CRDs with unusable schemas are rejected on write. If one exists anyway, it accepts any fields.
             let fields = TypeDef::from_openapi(&schema).unwrap_or_else(|_| TypeDef::any());
-            Parts::of(fields, &schema)
+            ParsedSchema::of(fields, &schema)
         })
     }
 }

@@ -41,18 +41,18 @@ impl CustomColumn {
 
     /// The cell for an object, or null if the value is missing or has the wrong type.
     pub fn cell(&self, object: &Value, now: Timestamp) -> Value {
-        let found = self.path.as_ref().and_then(|path| path.find(object).first().copied());
-        let Some(found) = found.filter(|value| !value.is_null()) else { return Value::Null };
-        match (self.head.type_.as_str(), found) {
-            ("string", Value::String(_)) => found.clone(),
+        let value = self.path.as_ref().and_then(|path| path.find(object).first().copied());
+        let Some(value) = value.filter(|value| !value.is_null()) else { return Value::Null };
+        match (self.head.type_.as_str(), value) {
+            ("string", Value::String(_)) => value.clone(),
             ("string", other) => other.to_string().into(),
             #[expect(clippy::cast_possible_truncation, reason = "truncates, as upstream does")]
             ("integer", Value::Number(number)) => {
                 number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
             }
-            ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => found.clone(),
+            ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
             ("date", Value::String(text)) => match meta::parse_time(text) {
-                Some(at) => human_duration(now.duration_since(at).as_secs()).into(),
+                Some(time) => human_duration(now.duration_since(time).as_secs()).into(),
                 None => "<invalid>".into(),
             },
             _ => Value::Null,

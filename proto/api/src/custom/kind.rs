@@ -37,7 +37,7 @@ pub fn kinds(definition: &Definition) -> Vec<Kind> {
     let mut served: Vec<&Version> = spec.versions.iter().filter(|version| version.served).collect();
     served.sort_by_cached_key(|version| Reverse(priority(&version.name)));
 
-    let of_version = |version: &Version| {
+    let kind_for_version = |version: &Version| {
         let schema = versions.schema(&api_version(&spec.group, &version.name));
         Kind {
             group: spec.group.clone(),
@@ -57,19 +57,19 @@ pub fn kinds(definition: &Definition) -> Vec<Kind> {
             version: version.name.clone(),
         }
     };
-    served.into_iter().map(of_version).collect()
+    served.into_iter().map(kind_for_version).collect()
 }
 
 fn subresources(kind: &str, version: &Version) -> Vec<Subresource> {
-    let below = |name: &str, group: &str, version: &str, kind: &str| Subresource {
+    let subresource = |name: &str, group: &str, version: &str, kind: &str| Subresource {
         name: name.into(),
         group: group.into(),
         version: version.into(),
         kind: kind.into(),
         verbs: SUBRESOURCE_VERBS.map(String::from).into(),
     };
-    let status = version.subresources.status.as_ref().map(|_| below("status", "", "", kind));
-    let scale = version.subresources.scale.as_ref().map(|_| below("scale", "autoscaling", "v1", "Scale"));
+    let status = version.subresources.status.as_ref().map(|_| subresource("status", "", "", kind));
+    let scale = version.subresources.scale.as_ref().map(|_| subresource("scale", "autoscaling", "v1", "Scale"));
     status.into_iter().chain(scale).collect()
 }
 
@@ -77,7 +77,7 @@ fn subresources(kind: &str, version: &Version) -> Vec<Subresource> {
 ///
 /// Source: Kubernetes documentation, "Versions in CustomResourceDefinitions", "Version priority".
 fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
-    let read = || {
+    let parse = || {
         let rest = name.strip_prefix('v')?;
         let (major, rest) = number(rest)?;
         let (stage, rest) = match rest {
@@ -90,7 +90,7 @@ fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
         let (minor, rest) = number(rest)?;
         rest.is_empty().then_some((stage, major, minor))
     };
-    match read() {
+    match parse() {
         Some((stage, major, minor)) => (stage, major, minor, Reverse(String::new())),
         None => (0, 0, 0, Reverse(name.to_string())),
     }
@@ -130,10 +130,10 @@ impl CustomRules {
 
 impl Rules for CustomRules {
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
-        let managed = meta::at(new, &["metadata", "managedFields"]).cloned();
+        let managed_fields = meta::at(new, &["metadata", "managedFields"]).cloned();
         strategy::set_or_remove(new, "metadata", old.get("metadata").cloned());
-        match managed {
-            Some(managed) => meta::set(new, "managedFields", managed),
+        match managed_fields {
+            Some(managed_fields) => meta::set(new, "managedFields", managed_fields),
             None => meta::unset(new, "managedFields"),
         }
     }
@@ -165,10 +165,10 @@ impl Rules for CustomRules {
     }
 
     fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        let is_of_status = |error: &FieldError| error.field.starts_with(".status");
-        let mut found = Vec::new();
-        self.validate(&mut found, new);
-        errors.extend(found.into_iter().filter(is_of_status));
+        let is_status_error = |error: &FieldError| error.field.starts_with(".status");
+        let mut all_errors = Vec::new();
+        self.validate(&mut all_errors, new);
+        errors.extend(all_errors.into_iter().filter(is_status_error));
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -27,24 +27,24 @@ pub struct TakenNames {
 }
 
 impl TakenNames {
-    /// Collects the names in the group of `of`, excluding its own.
+    /// Collects the names in the group of `definition`, excluding its own.
     pub fn of<'a>(definition: &Definition, definitions: impl IntoIterator<Item = &'a Definition>) -> TakenNames {
-        let mut others = TakenNames::default();
+        let mut taken_names = TakenNames::default();
         for builtin in kinds::builtin().served().iter().filter(|builtin| builtin.group == definition.spec.group) {
-            others
+            taken_names
                 .resources
                 .extend([&builtin.plural, &builtin.singular].into_iter().chain(&builtin.short_names).cloned());
-            others.kinds.extend([&builtin.kind, &builtin.list_kind].map(String::clone));
+            taken_names.kinds.extend([&builtin.kind, &builtin.list_kind].map(String::clone));
         }
 
         for other in definitions {
             if other.spec.group == definition.spec.group && other.metadata.name != definition.metadata.name {
                 let Names { plural, singular, short_names, kind, list_kind, .. } = &other.status.accepted_names;
-                others.resources.extend([plural, singular].into_iter().chain(short_names).cloned());
-                others.kinds.extend([kind, list_kind].map(String::clone));
+                taken_names.resources.extend([plural, singular].into_iter().chain(short_names).cloned());
+                taken_names.kinds.extend([kind, list_kind].map(String::clone));
             }
         }
-        others
+        taken_names
     }
 }
 
@@ -60,17 +60,22 @@ pub fn is_settled(definition: &Definition) -> bool {
 }
 
 /// The new status for a CRD, or `None` if it is up to date. `object` is the stored CRD.
-pub fn desired_status(definition: &Definition, object: &Value, others: &TakenNames, now: Timestamp) -> Option<Value> {
-    let (accepted, conflict) = accept(&definition.spec.names, &definition.status.accepted_names, others);
+pub fn desired_status(
+    definition: &Definition,
+    object: &Value,
+    taken_names: &TakenNames,
+    now: Timestamp,
+) -> Option<Value> {
+    let (accepted, conflict) = accept(&definition.spec.names, &definition.status.accepted_names, taken_names);
     let is_established = definition.is(CONDITION_ESTABLISHED);
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     status["acceptedNames"] = as_json(&accepted);
 
-    let names = match &conflict {
+    let names_accepted = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found".to_string()),
         Some((reason, name)) => ("False", *reason, format!("{name:?} is already in use")),
     };
-    set(&mut status, CONDITION_NAMES_ACCEPTED, names, now);
+    set_condition(&mut status, CONDITION_NAMES_ACCEPTED, names_accepted, now);
 
     // An established CRD remains served under its accepted names.
     let established = match (&conflict, is_established) {
@@ -83,12 +88,12 @@ pub fn desired_status(definition: &Definition, object: &Value, others: &TakenNam
         (Some(_), false) => Some(("False", "NotAccepted", "not all names are accepted".to_string())),
     };
     if let Some(established) = established {
-        set(&mut status, CONDITION_ESTABLISHED, established, now);
+        set_condition(&mut status, CONDITION_ESTABLISHED, established, now);
     }
 
     if let Some(approval) = Approval::of(object) {
         let (value, reason) = approval.condition();
-        set(&mut status, CONDITION_CONFORMANT, (value, reason, approval.message(object)), now);
+        set_condition(&mut status, CONDITION_CONFORMANT, (value, reason, approval.message(object)), now);
     }
 
     (object.get("status") != Some(&status)).then_some(status)
@@ -105,15 +110,15 @@ fn has_valid_ca_bundle(object: &Value) -> bool {
 /// The status of a CRD that is being deleted, with the reason that it still exists. `None` if it is unchanged.
 pub fn terminating_status(object: &Value, reason: &str, message: String, now: Timestamp) -> Option<Value> {
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
-    set(&mut status, CONDITION_TERMINATING, ("True", reason, message), now);
+    set_condition(&mut status, CONDITION_TERMINATING, ("True", reason, message), now);
     (object.get("status") != Some(&status)).then_some(status)
 }
 
 /// Accepts each requested name that is free and otherwise retains the previous one. Also returns the first conflict and
 /// its reason.
-fn accept(requested: &Names, previous: &Names, others: &TakenNames) -> (Names, Option<(&'static str, String)>) {
+fn accept(requested: &Names, previous: &Names, taken_names: &TakenNames) -> (Names, Option<(&'static str, String)>) {
     let mut conflict = None;
-    let mut take = |taken: &HashSet<String>, name: &str, previous: &str, reason: &'static str| {
+    let mut accept_name = |taken: &HashSet<String>, name: &str, previous: &str, reason: &'static str| {
         if !taken.contains(name) {
             return name.to_string();
         }
@@ -122,23 +127,23 @@ fn accept(requested: &Names, previous: &Names, others: &TakenNames) -> (Names, O
     };
 
     let mut accepted = Names {
-        plural: take(&others.resources, &requested.plural, &previous.plural, "PluralConflict"),
-        singular: take(&others.resources, &requested.singular, &previous.singular, "SingularConflict"),
+        plural: accept_name(&taken_names.resources, &requested.plural, &previous.plural, "PluralConflict"),
+        singular: accept_name(&taken_names.resources, &requested.singular, &previous.singular, "SingularConflict"),
         short_names: Vec::new(),
         kind: String::new(),
         list_kind: String::new(),
         categories: requested.categories.clone(),
     };
-    let taken = requested.short_names.iter().find(|name| others.resources.contains(*name));
-    accepted.short_names = match taken {
+    let taken_short_name = requested.short_names.iter().find(|name| taken_names.resources.contains(*name));
+    accepted.short_names = match taken_short_name {
         None => requested.short_names.clone(),
         Some(name) => {
-            take(&others.resources, name, "", "ShortNamesConflict");
+            accept_name(&taken_names.resources, name, "", "ShortNamesConflict");
             previous.short_names.clone()
         }
     };
-    accepted.kind = take(&others.kinds, &requested.kind, &previous.kind, "KindConflict");
-    accepted.list_kind = take(&others.kinds, &requested.list_kind, &previous.list_kind, "ListKindConflict");
+    accepted.kind = accept_name(&taken_names.kinds, &requested.kind, &previous.kind, "KindConflict");
+    accepted.list_kind = accept_name(&taken_names.kinds, &requested.list_kind, &previous.list_kind, "ListKindConflict");
 
     (accepted, conflict)
 }
@@ -159,24 +164,25 @@ fn as_json(names: &Names) -> Value {
 }
 
 /// Sets a condition. `lastTransitionTime` changes only when its status does.
-fn set(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, String), now: Timestamp) {
+fn set_condition(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, String), now: Timestamp) {
     let conditions = &mut status["conditions"];
     if !conditions.is_array() {
         *conditions = json!([]);
     }
 
     let existing = conditions.as_array_mut().into_iter().flatten();
-    let known = existing.into_iter().find(|condition| condition["type"] == type_);
-    let since = known
+    let previous = existing.into_iter().find(|condition| condition["type"] == type_);
+    let transition_time = previous
         .as_ref()
         .filter(|condition| condition["status"] == value)
         .map(|condition| condition["lastTransitionTime"].clone());
-    let since = since.unwrap_or_else(|| meta::format_time(now).into());
-    let condition =
-        json!({"type": type_, "status": value, "lastTransitionTime": since, "reason": reason, "message": message});
+    let transition_time = transition_time.unwrap_or_else(|| meta::format_time(now).into());
+    let condition = json!({
+        "type": type_, "status": value, "lastTransitionTime": transition_time, "reason": reason, "message": message,
+    });
 
-    match known {
-        Some(known) => *known = condition,
+    match previous {
+        Some(previous) => *previous = condition,
         None => {
             if let Some(list) = conditions.as_array_mut() {
                 list.push(condition.clone());

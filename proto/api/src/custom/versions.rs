@@ -36,7 +36,9 @@ impl Versions {
         let mut selectable_as_stored = Vec::new();
         for version in &spec.versions {
             for field in version.selectable_fields.iter().map(|field| strip_leading_dot(&field.json_path)) {
-                selectable_as_stored.extend(version.storage.then(|| field.clone()));
+                if version.storage {
+                    selectable_as_stored.push(field.clone());
+                }
                 if !selectable.contains(&field) {
                     selectable.push(field);
                 }

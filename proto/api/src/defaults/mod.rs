@@ -45,18 +45,18 @@ pub(crate) fn or(map: &mut Map, key: &str, value: impl Into<Value>) {
     }
 }
 
-/// Runs `act` on the object at `key`, if there is one.
-pub(crate) fn with(map: &mut Map, key: &str, act: impl FnOnce(&mut Map)) {
+/// Runs `apply` on the object at `key`, if there is one.
+pub(crate) fn with(map: &mut Map, key: &str, apply: impl FnOnce(&mut Map)) {
     if let Some(inner) = map.get_mut(key).and_then(Value::as_object_mut) {
-        act(inner);
+        apply(inner);
     }
 }
 
-/// Runs `act` on each object in the list at `key`.
-pub(crate) fn each(map: &mut Map, key: &str, mut act: impl FnMut(&mut Map)) {
+/// Runs `apply` on each object in the list at `key`.
+pub(crate) fn each(map: &mut Map, key: &str, mut apply: impl FnMut(&mut Map)) {
     for item in map.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(inner) = item.as_object_mut() {
-            act(inner);
+            apply(inner);
         }
     }
 }

@@ -30,17 +30,17 @@ pub(crate) fn service(map: &mut Map) {
             }
         });
 
-        let kind = text(spec, "type").to_string();
-        let has_node_ports = matches!(kind.as_str(), "NodePort" | "LoadBalancer");
-        let has_external_ips = kind == "ClusterIP"
+        let service_type = text(spec, "type").to_string();
+        let has_node_ports = matches!(service_type.as_str(), "NodePort" | "LoadBalancer");
+        let has_external_ips = service_type == "ClusterIP"
             && spec.get("externalIPs").and_then(Value::as_array).is_some_and(|addresses| !addresses.is_empty());
         if has_node_ports || has_external_ips {
             or(spec, "externalTrafficPolicy", "Cluster");
         }
-        if has_node_ports || kind == "ClusterIP" {
+        if has_node_ports || service_type == "ClusterIP" {
             or(spec, "internalTrafficPolicy", "Cluster");
         }
-        if kind == "LoadBalancer" {
+        if service_type == "LoadBalancer" {
             or(spec, "allocateLoadBalancerNodePorts", true);
         }
     });
@@ -49,8 +49,8 @@ pub(crate) fn service(map: &mut Map) {
         map.get("spec").is_some_and(|spec| spec.get("type").and_then(Value::as_str) == Some("LoadBalancer"));
     if is_load_balancer {
         with(map, "status", |status| {
-            with(status, "loadBalancer", |lb| {
-                each(lb, "ingress", |ingress| {
+            with(status, "loadBalancer", |load_balancer| {
+                each(load_balancer, "ingress", |ingress| {
                     if !text(ingress, "ip").is_empty() {
                         or(ingress, "ipMode", "VIP");
                     }

@@ -65,18 +65,18 @@ fn requests_from_limits(resources: &mut Map) {
 /// `podIP` is the first of `podIPs`. A client may set either.
 fn pair_addresses(pod: &mut Map) {
     let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
-    let single = text(status, "podIP").to_string();
-    let first = status
+    let pod_ip = text(status, "podIP").to_string();
+    let first_ip = status
         .get("podIPs")
         .and_then(|addresses| addresses.pointer("/0/ip"))
         .and_then(Value::as_str)
         .unwrap_or("")
         .to_string();
 
-    if !single.is_empty() && single != first {
-        status.insert("podIPs".into(), json!([{"ip": single}]));
-    } else if single.is_empty() && !first.is_empty() {
-        status.insert("podIP".into(), first.into());
+    if !pod_ip.is_empty() && pod_ip != first_ip {
+        status.insert("podIPs".into(), json!([{"ip": pod_ip}]));
+    } else if pod_ip.is_empty() && !first_ip.is_empty() {
+        status.insert("podIP".into(), first_ip.into());
     }
 }
 
@@ -127,11 +127,13 @@ fn pod_level_resources(spec: &mut Map) {
         }
 
         let Some(limits) = resources.get("limits").and_then(Value::as_object) else { return };
-        let of_containers = requests.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
-        let of_limits =
+        let container_requests = requests.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+        let pod_limits =
             limits.iter().filter(|(name, _)| is_pod_level(name)).map(|(name, limit)| (name.clone(), limit.clone()));
-        let defaults: Vec<(String, Value)> =
-            of_containers.map(|(name, total)| (name.clone(), total.to_string().into())).chain(of_limits).collect();
+        let defaults: Vec<(String, Value)> = container_requests
+            .map(|(name, total)| (name.clone(), total.to_string().into()))
+            .chain(pod_limits)
+            .collect();
         for (name, amount) in defaults {
             or(resources, "requests", empty());
             with(resources, "requests", |requests| or(requests, &name, amount));
@@ -155,8 +157,8 @@ pub(crate) fn pod_spec(spec: &mut Map) {
 
     // The deprecated `serviceAccount` field mirrors `serviceAccountName`.
     let account = match (text(spec, "serviceAccountName"), text(spec, "serviceAccount")) {
-        ("", old) => old.to_string(),
-        (new, _) => new.to_string(),
+        ("", deprecated_name) => deprecated_name.to_string(),
+        (name, _) => name.to_string(),
     };
     if !account.is_empty() {
         spec.insert("serviceAccountName".into(), account.clone().into());
@@ -172,9 +174,9 @@ fn container(container: &mut Map) {
 
     each(container, "ports", |port| or(port, "protocol", "TCP"));
     each(container, "env", |env| {
-        with(env, "valueFrom", |from| {
-            with(from, "fieldRef", |field| or(field, "apiVersion", "v1"));
-            with(from, "fileKeyRef", |file| or(file, "optional", false));
+        with(env, "valueFrom", |value_from| {
+            with(value_from, "fieldRef", |field| or(field, "apiVersion", "v1"));
+            with(value_from, "fileKeyRef", |file| or(file, "optional", false));
         });
     });
     with(container, "resources", round_resources);
@@ -209,21 +211,24 @@ pub(crate) fn pull_policy(image: &str) -> &'static str {
         Some((name, digest)) => (name, Some(digest)),
         None => (image, None),
     };
-    let last = name.rsplit('/').next().unwrap_or(name);
+    let last_component = name.rsplit('/').next().unwrap_or(name);
 
     let is_component = |part: &str| {
-        let is_inner = |character: char| character.is_ascii_alphanumeric() || "._-:[]".contains(character);
+        let is_allowed_char = |character: char| character.is_ascii_alphanumeric() || "._-:[]".contains(character);
         part.starts_with(|character: char| character.is_ascii_alphanumeric() || character == '[')
             && !part.ends_with(['.', '_', '-', ':'])
-            && part.chars().all(is_inner)
+            && part.chars().all(is_allowed_char)
     };
     let is_well_formed = name.split('/').all(is_component);
-    let repository_is_lower =
-        !name[..name.len() - last.len()].chars().skip_while(|character| *character != '/').any(char::is_uppercase)
-            && !last.split(':').next().unwrap_or_default().chars().any(char::is_uppercase);
 
-    match last.rsplit_once(':') {
-        _ if !is_well_formed || !repository_is_lower => "IfNotPresent",
+    // Only the registry and the tag may have uppercase letters.
+    let parent = &name[..name.len() - last_component.len()];
+    let repository_name = last_component.split(':').next().unwrap_or_default();
+    let is_lowercase = !parent.chars().skip_while(|character| *character != '/').any(char::is_uppercase)
+        && !repository_name.chars().any(char::is_uppercase);
+
+    match last_component.rsplit_once(':') {
+        _ if !is_well_formed || !is_lowercase => "IfNotPresent",
         Some((_, "latest")) => "Always",
         Some(_) => "IfNotPresent",
         None if digest.is_some() => "IfNotPresent",

@@ -38,14 +38,14 @@ pub(crate) fn claim_spec(spec: &mut Map) {
 pub(crate) fn pair_data_sources(claim: &mut Value) {
     let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if !spec.contains_key("dataSourceRef")
-        && let Some(old) = spec.get("dataSource").cloned()
+        && let Some(source) = spec.get("dataSource").cloned()
     {
-        spec.insert("dataSourceRef".into(), old);
+        spec.insert("dataSourceRef".into(), source);
     } else if !spec.contains_key("dataSource")
-        && let Some(new) = spec.get("dataSourceRef").cloned()
-        && new.get("namespace").is_none()
+        && let Some(source_ref) = spec.get("dataSourceRef").cloned()
+        && source_ref.get("namespace").is_none()
     {
-        spec.insert("dataSource".into(), new);
+        spec.insert("dataSource".into(), source_ref);
     }
 }
 

@@ -122,11 +122,11 @@ pub(crate) fn job(map: &mut Map) {
         or(spec, "completionMode", "NonIndexed");
         or(spec, "suspend", false);
         or(spec, "manualSelector", false);
-        let replace = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
-        or(spec, "podReplacementPolicy", replace);
+        let replacement_policy = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
+        or(spec, "podReplacementPolicy", replacement_policy);
         with(spec, "podFailurePolicy", |policy| {
             each(policy, "rules", |rule| {
-                each(rule, "onPodConditions", |pattern| or_unless_empty(pattern, "status", "True"))
+                each(rule, "onPodConditions", |pattern| or_if_empty(pattern, "status", "True"))
             });
         });
     });
@@ -134,7 +134,7 @@ pub(crate) fn job(map: &mut Map) {
 }
 
 /// Like [`or`], but also replaces the empty string that normalization adds.
-fn or_unless_empty(map: &mut Map, key: &str, value: &str) {
+fn or_if_empty(map: &mut Map, key: &str, value: &str) {
     if text(map, key).is_empty() {
         map.insert(key.to_string(), json!(value));
     }
@@ -147,7 +147,7 @@ pub(crate) fn cron_job(map: &mut Map) {
                 pod::template(job);
                 with(job, "podFailurePolicy", |policy| {
                     each(policy, "rules", |rule| {
-                        each(rule, "onPodConditions", |pattern| or_unless_empty(pattern, "status", "True"))
+                        each(rule, "onPodConditions", |pattern| or_if_empty(pattern, "status", "True"))
                     });
                 });
             });

@@ -42,8 +42,8 @@ pub fn levels() -> Vec<Value> {
         json!({"type": "Limited", "limited": {
             "nominalConcurrencyShares": shares, "limitResponse": response, "lendablePercent": lendable}})
     };
-    let queued = |(name, shares, lendable, queues, hand): (&str, u32, u32, u32, u32)| {
-        let queuing = json!({"queues": queues, "handSize": hand, "queueLengthLimit": QUEUE_LENGTH_MAX});
+    let queued = |(name, shares, lendable, queues, hand_size): (&str, u32, u32, u32, u32)| {
+        let queuing = json!({"queues": queues, "handSize": hand_size, "queueLengthLimit": QUEUE_LENGTH_MAX});
         let spec = limited(shares, lendable, json!({"type": "Queue", "queuing": queuing}));
         object("PriorityLevelConfiguration", name, spec)
     };
@@ -68,9 +68,9 @@ fn account(name: &str) -> Value {
     json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": "kube-system", "name": name}})
 }
 
-fn resources(verbs: &[&str], group: &str, resources: &[&str], with_cluster: bool) -> Value {
+fn resources(verbs: &[&str], group: &str, resources: &[&str], has_cluster_scope: bool) -> Value {
     let mut rule = json!({"verbs": verbs, "apiGroups": [group], "resources": resources, "namespaces": ["*"]});
-    if with_cluster {
+    if has_cluster_scope {
         rule["clusterScope"] = json!(true);
     }
     rule
@@ -106,32 +106,36 @@ fn schema(
 
 /// The default FlowSchemas, in matching order.
 pub fn schemas() -> Vec<Value> {
-    let anybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
+    let all_users = || vec![group("system:unauthenticated"), group("system:authenticated")];
     let manager = || user("system:kube-controller-manager");
     let scheduler = || user("system:kube-scheduler");
 
-    let write = ["get", "create", "update"];
+    let write_verbs = ["get", "create", "update"];
     let leases = |verbs: &[&str]| resources(verbs, "coordination.k8s.io", &["leases"], false);
     let probes = json!({"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]});
     let endpoints = vec![manager(), account("endpoint-controller"), account("endpointslicemirroring-controller")];
-    let of_nodes = vec![resources(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])];
-    let elections = vec![resources(&write, "", &["endpoints", "configmaps"], false), leases(&write)];
+    let node_rules = vec![resources(&["*"], "", &["nodes", "nodes/status"], true), leases(&["*"])];
+    let election_rules = vec![resources(&write_verbs, "", &["endpoints", "configmaps"], false), leases(&write_verbs)];
 
     vec![
         schema(("exempt", "exempt", 1, ""), vec![group("system:masters")], everything()),
-        schema(("probes", "exempt", 2, ""), anybody(), (vec![], vec![probes])),
+        schema(("probes", "exempt", 2, ""), all_users(), (vec![], vec![probes])),
         schema(
             ("system-leader-election", "leader-election", 100, "ByUser"),
             vec![manager(), scheduler(), account("*")],
-            (vec![leases(&write)], vec![]),
+            (vec![leases(&write_verbs)], vec![]),
         ),
         schema(
             ("endpoint-controller", "workload-high", 150, "ByUser"),
             endpoints,
-            (vec![resources(&write, "", &["endpoints"], false)], vec![]),
+            (vec![resources(&write_verbs, "", &["endpoints"], false)], vec![]),
         ),
-        schema(("workload-leader-election", "leader-election", 200, "ByUser"), vec![account("*")], (elections, vec![])),
-        schema(("system-node-high", "node-high", 400, "ByUser"), vec![group("system:nodes")], (of_nodes, vec![])),
+        schema(
+            ("workload-leader-election", "leader-election", 200, "ByUser"),
+            vec![account("*")],
+            (election_rules, vec![]),
+        ),
+        schema(("system-node-high", "node-high", 400, "ByUser"), vec![group("system:nodes")], (node_rules, vec![])),
         schema(("system-nodes", "system", 500, "ByUser"), vec![group("system:nodes")], everything()),
         schema(("kube-controller-manager", "workload-high", 800, "ByNamespace"), vec![manager()], everything()),
         schema(("kube-scheduler", "workload-high", 800, "ByNamespace"), vec![scheduler()], everything()),
@@ -141,8 +145,8 @@ pub fn schemas() -> Vec<Value> {
             vec![group("system:serviceaccounts")],
             everything(),
         ),
-        schema(("global-default", "global-default", 9900, "ByUser"), anybody(), everything()),
-        schema(("catch-all", "catch-all", 10000, "ByUser"), anybody(), everything()),
+        schema(("global-default", "global-default", 9900, "ByUser"), all_users(), everything()),
+        schema(("catch-all", "catch-all", 10000, "ByUser"), all_users(), everything()),
     ]
 }
 

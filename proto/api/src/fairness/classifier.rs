@@ -39,19 +39,19 @@ impl Classifier {
             levels.entry(meta::name(object).into()).or_insert_with(|| PriorityLevel::read(object));
         }
 
-        let mut limited = 0..;
+        let mut limit_indices = 0..;
         let levels: Vec<(PriorityLevel, Option<usize>)> = levels
             .into_values()
             .map(|level| {
-                let place = if level.is_exempt() { None } else { limited.next() };
-                (level, place)
+                let limit_index = if level.is_exempt() { None } else { limit_indices.next() };
+                (level, limit_index)
             })
             .collect();
 
         // A FlowSchema whose level does not exist is skipped.
-        let place = |schema: &FlowSchema| levels.iter().position(|(level, _)| level.name == schema.level);
+        let level_index = |schema: &FlowSchema| levels.iter().position(|(level, _)| level.name == schema.level);
         let mut schemas: Vec<_> =
-            schemas.into_values().filter_map(|schema| place(&schema).map(|place| (schema, place))).collect();
+            schemas.into_values().filter_map(|schema| level_index(&schema).map(|index| (schema, index))).collect();
         schemas.sort_by(|(left, _), (right, _)| (left.precedence, &left.name).cmp(&(right.precedence, &right.name)));
         Classifier { schemas, levels }
     }
@@ -59,8 +59,8 @@ impl Classifier {
     /// The first matching FlowSchema and its level. `None` if the request is in neither the authenticated nor the
     /// unauthenticated group.
     pub fn classify<'o, 'a>(&'o self, request: &FlowRequest<'a>) -> Option<Classification<'o, 'a>> {
-        let (schema, place) = self.schemas.iter().find(|(schema, _)| schema.matches(request))?;
-        let (level, limited) = self.levels.get(*place)?;
+        let (schema, level_index) = self.schemas.iter().find(|(schema, _)| schema.matches(request))?;
+        let (level, limited) = self.levels.get(*level_index)?;
         Some(Classification { schema, level, limited: *limited, flow: schema.flow(request) })
     }
 
@@ -76,12 +76,12 @@ impl Classifier {
 /// A FlowSchema's conditions with `Dangling` updated, or `None` if it is unchanged.
 pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -> Option<Vec<Value>> {
     let level = meta::str_at(schema, &["spec", "priorityLevelConfiguration", "name"]);
-    let (status, reason, rest) = if level_exists {
+    let (status, reason, suffix) = if level_exists {
         ("False", "Found", "and it exists")
     } else {
         ("True", "NotFound", "but there is no such object")
     };
-    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {rest}");
+    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {suffix}");
 
     let mut conditions = meta::list_at(schema, &["status", "conditions"]).to_vec();
     let is_dangling = |condition: &Value| meta::str_at(condition, &["type"]) == "Dangling";
@@ -95,10 +95,11 @@ pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -
     }
 
     conditions.retain(|condition| !is_dangling(condition));
-    let at = meta::format_time(now);
-    conditions.push(
-        json!({"type": "Dangling", "status": status, "lastTransitionTime": at, "reason": reason, "message": message}),
-    );
+    let transition_time = meta::format_time(now);
+    conditions.push(json!({
+        "type": "Dangling", "status": status, "lastTransitionTime": transition_time,
+        "reason": reason, "message": message,
+    }));
     Some(conditions)
 }
 

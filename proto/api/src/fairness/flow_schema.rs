@@ -58,7 +58,7 @@ struct Resources {
     groups: Vec<String>,
     resources: Vec<String>,
     namespaces: Vec<String>,
-    with_cluster: bool,
+    has_cluster_scope: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,8 +71,8 @@ fn texts(value: &Value, key: &str) -> Vec<String> {
     meta::list_at(value, &[key]).iter().filter_map(Value::as_str).map(String::from).collect()
 }
 
-fn is_listed(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|entry| entry == "*" || entry == wanted)
+fn is_listed(list: &[String], value: &str) -> bool {
+    list.iter().any(|entry| entry == "*" || entry == value)
 }
 
 impl FlowSchema {
@@ -114,7 +114,7 @@ impl Rule {
             groups: texts(rule, "apiGroups"),
             resources: texts(rule, "resources"),
             namespaces: texts(rule, "namespaces"),
-            with_cluster: meta::bool_at(rule, &["clusterScope"]),
+            has_cluster_scope: meta::bool_at(rule, &["clusterScope"]),
         };
         let paths = |rule: &Value| Paths { verbs: texts(rule, "verbs"), paths: texts(rule, "nonResourceURLs") };
         Rule {
@@ -125,7 +125,7 @@ impl Rule {
     }
 
     fn matches(&self, request: &FlowRequest<'_>) -> bool {
-        self.subjects.iter().any(|subject| subject.is(request))
+        self.subjects.iter().any(|subject| subject.matches(request))
             && match request.path {
                 Some(path) => self.paths.iter().any(|rule| rule.matches(request.verb, path)),
                 None => self.resources.iter().any(|rule| rule.matches(request)),
@@ -147,7 +147,7 @@ impl Subject {
         })
     }
 
-    fn is(&self, request: &FlowRequest<'_>) -> bool {
+    fn matches(&self, request: &FlowRequest<'_>) -> bool {
         match self {
             Subject::User(name) => name == "*" || name == request.user,
             Subject::Group(name) => name == "*" || request.groups.iter().any(|group| group == name),
@@ -163,19 +163,23 @@ impl Subject {
 
 impl Resources {
     fn matches(&self, request: &FlowRequest<'_>) -> bool {
-        let named = |pattern: &String| match pattern.split_once('/') {
+        let matches_resource = |pattern: &String| match pattern.split_once('/') {
             _ if pattern == "*" => true,
             Some((resource, subresource)) => resource == request.resource && subresource == request.subresource,
             None => pattern == request.resource && request.subresource.is_empty(),
         };
-        is_listed(&self.verbs, request.verb)
-            && is_listed(&self.groups, request.group)
-            && self.resources.iter().any(named)
-            && if request.namespace.is_empty() {
-                self.with_cluster
+        let is_in_scope = || {
+            if request.namespace.is_empty() {
+                self.has_cluster_scope
             } else {
                 is_listed(&self.namespaces, request.namespace)
             }
+        };
+
+        is_listed(&self.verbs, request.verb)
+            && is_listed(&self.groups, request.group)
+            && self.resources.iter().any(matches_resource)
+            && is_in_scope()
     }
 }
 

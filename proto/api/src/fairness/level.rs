@@ -73,20 +73,20 @@ impl PriorityLevel {
     /// exempt.
     pub fn limits(&self, seats: u32, shares: u64) -> Option<Limits> {
         let limited = self.limited?;
-        let part =
+        let share_of =
             |seats: u64, number: u64, total: u64| u32::try_from(seats.saturating_mul(number).div_ceil(total.max(1)));
 
-        let nominal = part(seats.into(), limited.shares.into(), shares).unwrap_or(u32::MAX);
+        let nominal = share_of(seats.into(), limited.shares.into(), shares).unwrap_or(u32::MAX);
         let percent = |percent: u32| {
             let rounded = (u64::from(nominal) * u64::from(percent) + 50) / 100;
             u32::try_from(rounded).unwrap_or(u32::MAX)
         };
-        let borrows = limited.borrowing_percent_max.map_or(u32::MAX, percent);
+        let borrow_limit = limited.borrowing_percent_max.map_or(u32::MAX, percent);
 
         Some(Limits {
             nominal,
             reserved: nominal - percent(limited.lendable_percent).min(nominal),
-            max: nominal.saturating_add(borrows),
+            max: nominal.saturating_add(borrow_limit),
             queues: limited.queues,
             hand_size: limited.hand_size,
             queue_length_max: limited.queue_length_max,

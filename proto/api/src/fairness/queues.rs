@@ -18,7 +18,7 @@ fn micros(time: Duration) -> u64 {
 pub(super) struct Queues<W> {
     queues: Vec<Queue<W>>,
     /// Virtual time in seat-microseconds: the start time of the last dispatched request.
-    now: u64,
+    virtual_time: u64,
     waiting: usize,
 }
 
@@ -26,32 +26,32 @@ pub(super) struct Queues<W> {
 struct Queue<W> {
     requests: VecDeque<(u64, W)>,
     /// Virtual start time of the queue's next request.
-    next: u64,
+    next_start: u64,
 }
 
 impl<W> Default for Queues<W> {
     fn default() -> Self {
-        Queues { queues: Vec::new(), now: 0, waiting: 0 }
+        Queues { queues: Vec::new(), virtual_time: 0, waiting: 0 }
     }
 }
 
-/// Deterministically selects `hand` distinct queues out of `queues` for a flow. Source: "Shuffle Sharding" in the
-/// Kubernetes APF documentation.
-fn hand(flow: u64, queues: u32, hand: u32) -> Vec<usize> {
-    let mut rest = flow;
-    let mut dealt: Vec<usize> = Vec::with_capacity(hand as usize);
-    for left in (1..=u64::from(queues)).rev().take(hand as usize) {
-        let mut card = (rest % left) as usize;
-        rest /= left;
+/// Deterministically selects `hand_size` distinct queues out of `queues` for a flow. Source: "Shuffle Sharding" in
+/// the Kubernetes APF documentation.
+fn hand(flow: u64, queues: u32, hand_size: u32) -> Vec<usize> {
+    let mut hash = flow;
+    let mut selected: Vec<usize> = Vec::with_capacity(hand_size as usize);
+    for remaining in (1..=u64::from(queues)).rev().take(hand_size as usize) {
+        let mut index = (hash % remaining) as usize;
+        hash /= remaining;
         // The index counts only queues that are not selected yet.
-        let mut taken = dealt.clone();
-        taken.sort_unstable();
-        for other in taken {
-            card += usize::from(other <= card);
+        let mut sorted = selected.clone();
+        sorted.sort_unstable();
+        for other in sorted {
+            index += usize::from(other <= index);
         }
-        dealt.push(card);
+        selected.push(index);
     }
-    dealt
+    selected
 }
 
 impl<W> Queues<W> {
@@ -64,55 +64,56 @@ impl<W> Queues<W> {
     pub fn push(
         &mut self,
         flow: u64,
-        (queues, dealt, length_max): (u32, u32, u32),
+        (queues, hand_size, length_max): (u32, u32, u32),
         id: u64,
         waiter: W,
     ) -> Result<usize, W> {
-        let wanted = queues as usize;
-        if self.queues.len() < wanted {
-            self.queues.resize_with(wanted, || Queue { requests: VecDeque::new(), next: 0 });
+        let queue_count = queues as usize;
+        if self.queues.len() < queue_count {
+            self.queues.resize_with(queue_count, || Queue { requests: VecDeque::new(), next_start: 0 });
         }
 
-        let shortest = hand(flow, queues, dealt).into_iter().min_by_key(|at| self.queues[*at].requests.len());
-        let Some(at) = shortest.filter(|at| self.queues[*at].requests.len() < length_max as usize) else {
+        let shortest = hand(flow, queues, hand_size).into_iter().min_by_key(|index| self.queues[*index].requests.len());
+        let Some(index) = shortest.filter(|index| self.queues[*index].requests.len() < length_max as usize) else {
             return Err(waiter);
         };
 
-        let queue = &mut self.queues[at];
+        let queue = &mut self.queues[index];
         if queue.requests.is_empty() {
             // An idle queue gains neither credit nor debt.
-            queue.next = queue.next.max(self.now);
+            queue.next_start = queue.next_start.max(self.virtual_time);
         }
         queue.requests.push_back((id, waiter));
         self.waiting += 1;
-        Ok(at)
+        Ok(index)
     }
 
     /// Removes the next request to dispatch and returns it with its queue's index.
     pub fn pop(&mut self) -> Option<(usize, W)> {
         let busy = self.queues.iter_mut().enumerate().filter(|(_, queue)| !queue.requests.is_empty());
-        let (at, queue) = busy.min_by_key(|(at, queue)| (queue.next, *at))?;
+        let (index, queue) = busy.min_by_key(|(index, queue)| (queue.next_start, *index))?;
         let (_, waiter) = queue.requests.pop_front()?;
-        self.now = self.now.max(queue.next);
-        queue.next = queue.next.saturating_add(micros(ESTIMATED_DURATION));
+        self.virtual_time = self.virtual_time.max(queue.next_start);
+        queue.next_start = queue.next_start.saturating_add(micros(ESTIMATED_DURATION));
         self.waiting -= 1;
-        Some((at, waiter))
+        Some((index, waiter))
     }
 
     /// Removes a cancelled request and returns whether it was still queued.
-    pub fn remove(&mut self, at: usize, id: u64) -> bool {
-        let Some(queue) = self.queues.get_mut(at) else { return false };
-        let before = queue.requests.len();
+    pub fn remove(&mut self, index: usize, id: u64) -> bool {
+        let Some(queue) = self.queues.get_mut(index) else { return false };
+        let old_len = queue.requests.len();
         queue.requests.retain(|(other, _)| *other != id);
-        let was_removed = queue.requests.len() < before;
+        let was_removed = queue.requests.len() < old_len;
         self.waiting -= usize::from(was_removed);
         was_removed
     }
 
     /// Replaces the estimate for a request with its actual execution time.
-    pub fn charge(&mut self, at: usize, took: Duration) {
-        if let Some(queue) = self.queues.get_mut(at) {
-            queue.next = queue.next.saturating_add(micros(took)).saturating_sub(micros(ESTIMATED_DURATION));
+    pub fn charge(&mut self, index: usize, duration: Duration) {
+        if let Some(queue) = self.queues.get_mut(index) {
+            queue.next_start =
+                queue.next_start.saturating_add(micros(duration)).saturating_sub(micros(ESTIMATED_DURATION));
         }
     }
 }

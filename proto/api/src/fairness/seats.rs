@@ -12,7 +12,7 @@ use std::time::Duration;
 pub struct Seats<W> {
     levels: Vec<LevelState<W>>,
     /// Indices in `levels` of the currently configured levels.
-    places: Vec<usize>,
+    configured: Vec<usize>,
     last_id: u64,
 }
 
@@ -21,7 +21,7 @@ pub struct Seats<W> {
 struct LevelState<W> {
     name: String,
     limits: Limits,
-    taken: u32,
+    in_use: u32,
     queues: Queues<W>,
 }
 
@@ -46,7 +46,7 @@ pub type Dispatched<W> = Vec<(W, Seat)>;
 
 impl<W> Default for Seats<W> {
     fn default() -> Self {
-        Seats { levels: Vec::new(), places: Vec::new(), last_id: 0 }
+        Seats { levels: Vec::new(), configured: Vec::new(), last_id: 0 }
     }
 }
 
@@ -57,25 +57,26 @@ impl<W> Seats<W> {
         for state in &mut self.levels {
             state.limits = Limits { max: u32::MAX, ..Limits::default() };
         }
-        self.places.clear();
+        self.configured.clear();
 
         for (name, limits) in levels {
-            let is_free = |state: &LevelState<W>| state.taken == 0 && state.queues.waiting() == 0;
+            let is_free = |state: &LevelState<W>| state.in_use == 0 && state.queues.waiting() == 0;
             let existing = self.levels.iter().position(|state| state.name == name);
-            let unused =
-                |(at, state): (usize, &LevelState<W>)| (is_free(state) && !self.places.contains(&at)).then_some(at);
-            let place = match existing.or_else(|| self.levels.iter().enumerate().find_map(unused)) {
-                Some(place) => place,
+            let unused = |(index, state): (usize, &LevelState<W>)| {
+                (is_free(state) && !self.configured.contains(&index)).then_some(index)
+            };
+            let index = match existing.or_else(|| self.levels.iter().enumerate().find_map(unused)) {
+                Some(index) => index,
                 None => {
-                    self.levels.push(LevelState { name: String::new(), limits, taken: 0, queues: Queues::default() });
+                    self.levels.push(LevelState { name: String::new(), limits, in_use: 0, queues: Queues::default() });
                     self.levels.len() - 1
                 }
             };
 
-            let state = &mut self.levels[place];
+            let state = &mut self.levels[index];
             state.name = name;
             state.limits = limits;
-            self.places.push(place);
+            self.configured.push(index);
         }
 
         self.dispatch()
@@ -83,65 +84,68 @@ impl<W> Seats<W> {
 
     /// Takes a seat if one is free and no request is queued.
     pub fn take(&mut self, level: usize) -> Option<Seat> {
-        let level = *self.places.get(level)?;
+        let level = *self.configured.get(level)?;
         let is_free = self.levels[level].queues.waiting() == 0 && self.has_capacity(level);
-        is_free.then(|| {
-            self.levels[level].taken += 1;
-            Seat { level, queue: None }
-        })
+        if !is_free {
+            return None;
+        }
+
+        self.levels[level].in_use += 1;
+        Some(Seat { level, queue: None })
     }
 
     /// Queues a request. Returns `waiter` if the level does not queue or the queue is full.
     pub fn enqueue(&mut self, level: usize, flow: u64, waiter: W) -> Result<QueuePosition, W> {
-        let Some(level) = self.places.get(level).copied() else { return Err(waiter) };
+        let Some(level) = self.configured.get(level).copied() else { return Err(waiter) };
         self.last_id += 1;
         let id = self.last_id;
         let state = &mut self.levels[level];
-        let Limits { queues, hand_size: hand, queue_length_max, .. } = state.limits;
-        let queue = state.queues.push(flow, (queues, hand, queue_length_max), id, waiter)?;
+        let Limits { queues, hand_size, queue_length_max, .. } = state.limits;
+        let queue = state.queues.push(flow, (queues, hand_size, queue_length_max), id, waiter)?;
         Ok(QueuePosition { level, queue, id })
     }
 
     /// Removes a cancelled request from its queue. Returns false if it was already dispatched.
-    pub fn withdraw(&mut self, place: QueuePosition) -> bool {
-        self.levels[place.level].queues.remove(place.queue, place.id)
+    pub fn withdraw(&mut self, position: QueuePosition) -> bool {
+        self.levels[position.level].queues.remove(position.queue, position.id)
     }
 
-    /// Releases a seat that was held for `took` and returns the requests dispatched as a result.
-    pub fn release(&mut self, seat: Seat, took: Duration) -> Dispatched<W> {
+    /// Releases a seat that was held for `duration` and returns the requests dispatched as a result.
+    pub fn release(&mut self, seat: Seat, duration: Duration) -> Dispatched<W> {
         let state = &mut self.levels[seat.level];
-        state.taken = state.taken.saturating_sub(1);
+        state.in_use = state.in_use.saturating_sub(1);
         if let Some(queue) = seat.queue {
-            state.queues.charge(queue, took);
+            state.queues.charge(queue, duration);
         }
         self.dispatch()
     }
 
     /// Whether the level can take another seat, either its own or a borrowed one.
     fn has_capacity(&self, level: usize) -> bool {
-        let LevelState { limits, taken, .. } = &self.levels[level];
-        if *taken < limits.reserved {
+        let LevelState { limits, in_use, .. } = &self.levels[level];
+        if *in_use < limits.reserved {
             return true;
         }
         let total_seats: u64 = self.levels.iter().map(|state| u64::from(state.limits.nominal)).sum();
-        let needed: u64 = self.levels.iter().map(|state| u64::from(state.taken.max(state.limits.reserved))).sum();
-        *taken < limits.max && needed < total_seats
+        let committed_seats: u64 =
+            self.levels.iter().map(|state| u64::from(state.in_use.max(state.limits.reserved))).sum();
+        *in_use < limits.max && committed_seats < total_seats
     }
 
     /// Assigns free seats to queued requests, starting with the level that uses the least of its share.
     fn dispatch(&mut self) -> Dispatched<W> {
         let mut dispatched = Vec::new();
         while self.levels.iter().any(|state| state.queues.waiting() > 0) {
-            let waiting =
-                (0..self.levels.len()).filter(|at| self.levels[*at].queues.waiting() > 0 && self.has_capacity(*at));
-            let full = |at: &usize| {
-                let state = &self.levels[*at];
-                u64::from(state.taken) * 1000 / u64::from(state.limits.nominal.max(1))
+            let waiting = (0..self.levels.len())
+                .filter(|index| self.levels[*index].queues.waiting() > 0 && self.has_capacity(*index));
+            let utilization = |index: &usize| {
+                let state = &self.levels[*index];
+                u64::from(state.in_use) * 1000 / u64::from(state.limits.nominal.max(1))
             };
-            let Some(level) = waiting.min_by_key(full) else { break };
+            let Some(level) = waiting.min_by_key(utilization) else { break };
             let state = &mut self.levels[level];
             let Some((queue, waiter)) = state.queues.pop() else { break };
-            state.taken += 1;
+            state.in_use += 1;
             dispatched.push((waiter, Seat { level, queue: Some(queue) }));
         }
         dispatched

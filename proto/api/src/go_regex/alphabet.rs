@@ -9,7 +9,7 @@ use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Re
 use std::collections::{BTreeSet, HashMap};
 
 /// Sorted, disjoint ranges of code points, with exclusive ends.
-type Set = Vec<(u32, u32)>;
+type CodePointSet = Vec<(u32, u32)>;
 
 /// Limit on sets times intervals. Larger patterns are not compressed.
 const WORK_MAX: usize = 1 << 20;
@@ -35,22 +35,23 @@ impl Alphabet {
         let mut by_membership: HashMap<Vec<bool>, char> = HashMap::new();
         let interval = |start: char| {
             let code = u32::from(start);
-            let contains_start =
-                |set: &Set| set.get(set.partition_point(|range| range.1 <= code)).is_some_and(|range| range.0 <= code);
+            let contains_start = |set: &CodePointSet| {
+                set.get(set.partition_point(|range| range.1 <= code)).is_some_and(|range| range.0 <= code)
+            };
             (start, *by_membership.entry(sets.iter().map(contains_start).collect()).or_insert(start))
         };
         let intervals = starts.into_iter().map(interval).collect();
 
-        let single = by_membership.into_values().map(|character| ClassUnicodeRange::new(character, character));
+        let singletons = by_membership.into_values().map(|character| ClassUnicodeRange::new(character, character));
         Some(Alphabet {
             intervals,
-            representatives: ClassUnicode::new(single.chain([ClassUnicodeRange::new('\0', '\x7f')])),
+            representatives: ClassUnicode::new(singletons.chain([ClassUnicodeRange::new('\0', '\x7f')])),
         })
     }
 
     pub fn representative(&self, character: char) -> char {
-        let after = self.intervals.partition_point(|(start, _)| *start <= character);
-        after.checked_sub(1).map_or(character, |at| self.intervals[at].1)
+        let next_index = self.intervals.partition_point(|(start, _)| *start <= character);
+        next_index.checked_sub(1).map_or(character, |index| self.intervals[index].1)
     }
 
     /// Rewrites the pattern over representatives, without capture groups. A literal is a singleton set, so it
@@ -73,7 +74,7 @@ impl Alphabet {
     }
 }
 
-fn collect_sets(pattern: &Hir, sets: &mut BTreeSet<Set>) {
+fn collect_sets(pattern: &Hir, sets: &mut BTreeSet<CodePointSet>) {
     match pattern.kind() {
         HirKind::Class(Class::Unicode(class)) => {
             sets.insert(class.iter().map(|range| (range.start().into(), u32::from(range.end()) + 1)).collect());

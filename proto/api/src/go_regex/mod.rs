@@ -63,14 +63,14 @@ impl GoRegex {
         // Both texts have the same number of characters, but not of bytes.
         let mut original = text.chars();
         let mut offset = 0;
-        let found = |found: regex_automata::Match| {
+        let original_text = |found: regex_automata::Match| {
             let skipped = rewritten[offset..found.start()].chars().count();
             offset = found.end();
             original.by_ref().take(skipped).for_each(drop);
             original.by_ref().take(rewritten[found.range()].chars().count()).collect()
         };
 
-        self.regex.find_iter(&*rewritten).take(limit).map(found).collect()
+        self.regex.find_iter(&*rewritten).take(limit).map(original_text).collect()
     }
 
     fn rewrite<'t>(&self, text: &'t str) -> Cow<'t, str> {

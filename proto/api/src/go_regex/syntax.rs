@@ -20,13 +20,13 @@ pub fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut rest = pattern;
     while !rest.is_empty() {
-        if eat(&mut rest, r"\Q") {
+        if consume(&mut rest, r"\Q") {
             let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
             out.push_str(&regex_syntax::escape(quoted));
             rest = after;
-        } else if let Some(boundary) = [r"\b", r"\B"].into_iter().find(|boundary| eat(&mut rest, boundary)) {
+        } else if let Some(boundary) = [r"\b", r"\B"].into_iter().find(|boundary| consume(&mut rest, boundary)) {
             let _ = write!(out, "(?-u:{boundary})");
-        } else if eat(&mut rest, "[") {
+        } else if consume(&mut rest, "[") {
             class(&mut rest, &mut out);
         } else if let Some(after) = after_group_name(rest) {
             // Group names are unused here, and Go allows names that start with a digit or repeat.
@@ -34,11 +34,11 @@ pub fn translate(pattern: &str) -> String {
             rest = after;
         } else if rest.starts_with('\\') {
             match atom(&mut rest) {
-                Some(Atom::Code(code)) => range(code, code, true, &mut out),
+                Some(Atom::Code(code)) => write_range(code, code, Position::OutsideClass, &mut out),
                 Some(Atom::Class(class)) => out.push_str(&class),
                 None => {}
             }
-        } else if !eat(&mut rest, "(?)") {
+        } else if !consume(&mut rest, "(?)") {
             if rest.starts_with('{') && !is_repetition(&rest[1..]) {
                 out.push('\\');
             }
@@ -48,8 +48,10 @@ pub fn translate(pattern: &str) -> String {
     out
 }
 
-fn eat(rest: &mut &str, prefix: &str) -> bool {
-    rest.strip_prefix(prefix).map(|after| *rest = after).is_some()
+fn consume(rest: &mut &str, prefix: &str) -> bool {
+    let Some(after) = rest.strip_prefix(prefix) else { return false };
+    *rest = after;
+    true
 }
 
 fn next(rest: &mut &str) -> Option<char> {
@@ -59,23 +61,23 @@ fn next(rest: &mut &str) -> Option<char> {
 }
 
 /// The text after the leading characters that satisfy `accepts`, of which there must be one.
-fn after_some(text: &str, accepts: impl Fn(char) -> bool) -> Option<&str> {
+fn skip_one_or_more(text: &str, accepts: impl Fn(char) -> bool) -> Option<&str> {
     Some(text.trim_start_matches(accepts)).filter(|after| after.len() < text.len())
 }
 
 fn after_group_name(text: &str) -> Option<&str> {
     let name = text.strip_prefix("(?P<").or_else(|| text.strip_prefix("(?<"))?;
-    after_some(name, |character| character.is_ascii_alphanumeric() || character == '_')?.strip_prefix('>')
+    skip_one_or_more(name, |character| character.is_ascii_alphanumeric() || character == '_')?.strip_prefix('>')
 }
 
 /// Whether the text starts with `n}`, `n,}` or `n,m}`, without leading zeros.
 fn is_repetition(text: &str) -> bool {
     let after_number = |text| match str::strip_prefix(text, '0') {
         Some(after) => Some(after),
-        None => after_some(text, |character| character.is_ascii_digit()),
+        None => skip_one_or_more(text, |character| character.is_ascii_digit()),
     };
     let Some(mut rest) = after_number(text) else { return false };
-    if eat(&mut rest, ",") {
+    if consume(&mut rest, ",") {
         rest = after_number(rest).unwrap_or(rest);
     }
     rest.starts_with('}')
@@ -83,15 +85,15 @@ fn is_repetition(text: &str) -> bool {
 
 /// Translates a class whose opening bracket was read.
 fn class(rest: &mut &str, out: &mut String) {
-    out.push_str(if eat(rest, "^") { "[^" } else { "[" });
+    out.push_str(if consume(rest, "^") { "[^" } else { "[" });
     let mut is_first = true;
     // A closing bracket in first position is literal.
-    while is_first || !eat(rest, "]") {
+    while is_first || !consume(rest, "]") {
         is_first = false;
 
         let after_name = rest
             .strip_prefix("[:")
-            .and_then(|name| after_some(name, |character| character.is_ascii_lowercase() || character == '^'));
+            .and_then(|name| skip_one_or_more(name, |character| character.is_ascii_lowercase() || character == '^'));
         if let Some(after) = after_name.and_then(|after| after.strip_prefix(":]")) {
             out.push_str(&rest[..rest.len() - after.len()]);
             *rest = after;
@@ -100,28 +102,35 @@ fn class(rest: &mut &str, out: &mut String) {
         match atom(rest) {
             None => return,
             Some(Atom::Class(class)) => out.push_str(&class),
-            Some(Atom::Code(low)) if !rest.starts_with("-]") && eat(rest, "-") => match atom(rest) {
-                Some(Atom::Code(high)) => range(low, high, false, out),
+            Some(Atom::Code(low)) if !rest.starts_with("-]") && consume(rest, "-") => match atom(rest) {
+                Some(Atom::Code(high)) => write_range(low, high, Position::InClass, out),
                 Some(Atom::Class(class)) => {
                     let _ = write!(out, r"\x{{{low:X}}}-{class}");
                 }
                 None => return,
             },
-            Some(Atom::Code(code)) => range(code, code, false, out),
+            Some(Atom::Code(code)) => write_range(code, code, Position::InClass, out),
         }
     }
     out.push(']');
 }
 
-/// Writes a range without its surrogates; `alone` for a single character outside a class.
-fn range(low: u32, high: u32, alone: bool, out: &mut String) {
+#[derive(Clone, Copy)]
+enum Position {
+    InClass,
+    /// Only a single character can stand here.
+    OutsideClass,
+}
+
+/// Writes a range without its surrogates.
+fn write_range(low: u32, high: u32, position: Position, out: &mut String) {
     let is_surrogate = |code| (0xD800..0xE000).contains(&code);
     let from = if is_surrogate(low) { 0xE000 } else { low };
     let to = if is_surrogate(high) { 0xD7FF } else { high };
-    let _ = match (is_surrogate(low) && is_surrogate(high), alone) {
+    let _ = match (is_surrogate(low) && is_surrogate(high), position) {
         (true, _) => write!(out, "{NOTHING}"),
-        (false, true) => write!(out, r"\x{{{from:X}}}"),
-        (false, false) => write!(out, r"\x{{{from:X}}}-\x{{{to:X}}}"),
+        (false, Position::OutsideClass) => write!(out, r"\x{{{from:X}}}"),
+        (false, Position::InClass) => write!(out, r"\x{{{from:X}}}-\x{{{to:X}}}"),
     };
 }
 
@@ -160,7 +169,7 @@ fn numeric_escape(rest: &mut &str) -> Option<u32> {
     let (digits, radix, after) = if octal > 1 || text.starts_with('0') {
         (&text[..octal], 8, &text[octal..])
     } else if let Some(braced) = text.strip_prefix("x{").or_else(|| text.strip_prefix("u{")) {
-        let after = after_some(braced, |character| character.is_ascii_hexdigit())?;
+        let after = skip_one_or_more(braced, |character| character.is_ascii_hexdigit())?;
         (&braced[..braced.len() - after.len()], 16, after.strip_prefix('}')?)
     } else {
         let length = [("x", 2), ("u", 4)].into_iter().find(|(letter, _)| text.starts_with(letter))?.1;
@@ -176,7 +185,7 @@ fn numeric_escape(rest: &mut &str) -> Option<u32> {
 /// Reads the name after `\p` or `\P`.
 fn unicode_class(rest: &mut &str, is_negated: bool) -> String {
     let text = *rest;
-    let name = if eat(rest, "{") {
+    let name = if consume(rest, "{") {
         let (name, after) = rest.split_once('}').unwrap_or((rest, ""));
         *rest = after;
         name

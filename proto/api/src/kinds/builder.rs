@@ -10,7 +10,7 @@ use skiff_json::Value;
 use std::sync::Arc;
 
 /// All standard verbs.
-const ALL: &str = "create,delete,deletecollection,get,list,patch,update,watch";
+const ALL_VERBS: &str = "create,delete,deletecollection,get,list,patch,update,watch";
 /// Verbs of a read-write subresource.
 pub(crate) const RW: &str = "get,patch,update";
 /// Verbs of the pod, service and node proxy subresources.
@@ -47,7 +47,7 @@ impl Kind {
             short_names: Vec::new(),
             categories: Vec::new(),
             namespaced: true,
-            verbs: list(ALL),
+            verbs: list(ALL_VERBS),
             subresources: Vec::new(),
             storage_version_hash: storage_version_hash(group, version, kind),
             stored_as: None,

@@ -10,7 +10,7 @@ enum PathSegment {
 }
 
 /// Splits a path such as `spec.containers[0].image` or `metadata.labels[app]` into segments.
-fn parts(path: &str) -> Vec<PathSegment> {
+fn parse_path(path: &str) -> Vec<PathSegment> {
     let mut segments = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
@@ -50,18 +50,18 @@ pub fn line_of(text: &str, path: &str) -> Option<usize> {
         .collect();
 
     let mut line_number = None;
-    for part in parts(path) {
-        let Some(next) = narrow(scope, &part) else { break };
-        line_number = next.0;
-        scope = next.1;
+    for segment in parse_path(path) {
+        let Some((number, nested)) = narrow(scope, &segment) else { break };
+        line_number = Some(number);
+        scope = nested;
     }
     line_number
 }
 
 /// Returns a segment's line within `scope`, and the lines nested under it.
-fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>, Vec<Line<'t>>)> {
+fn narrow<'t>(scope: Vec<Line<'t>>, segment: &PathSegment) -> Option<(usize, Vec<Line<'t>>)> {
     let indent = scope.first()?.indent;
-    let at = match part {
+    let start = match segment {
         PathSegment::Key(key) => scope.iter().position(|line| line.indent == indent && is_key(line.text, key))?,
         PathSegment::Index(index) => {
             let mut items =
@@ -79,28 +79,28 @@ fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>
         }
     };
 
-    let number = scope[at].number;
-    let mut below = Vec::new();
-    let mut lines = scope.into_iter().skip(at);
+    let number = scope[start].number;
+    let mut nested = Vec::new();
+    let mut lines = scope.into_iter().skip(start);
     let head = lines.next()?;
-    if !matches!(part, PathSegment::Key(_)) {
+    if !matches!(segment, PathSegment::Key(_)) {
         // The text after the dash is the item's first line.
         let inner = head.text.trim_start_matches('-').trim_start();
         if !inner.is_empty() {
-            below.push(Line { number, indent: head.indent + head.text.len() - inner.len(), text: inner });
+            nested.push(Line { number, indent: head.indent + head.text.len() - inner.len(), text: inner });
         }
     }
 
     for line in lines {
         // A list may have the same indentation as its key.
-        let belongs = line.indent > indent
-            || matches!(part, PathSegment::Key(_)) && line.indent == indent && line.text.starts_with('-');
-        if !belongs {
+        let is_nested = line.indent > indent
+            || matches!(segment, PathSegment::Key(_)) && line.indent == indent && line.text.starts_with('-');
+        if !is_nested {
             break;
         }
-        below.push(line);
+        nested.push(line);
     }
-    Some((Some(number), below))
+    Some((number, nested))
 }
 
 fn is_key(line: &str, key: &str) -> bool {

@@ -62,12 +62,13 @@ pub fn parse_leniently(file: &str, text: &str) -> Vec<Result<Document, String>> 
 }
 
 fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, String>> {
-    let mut found = Vec::new();
+    let mut documents = Vec::new();
     let text = skiff_types::invisible::normalize_line_ends(text);
     for (line, text) in split(text.trim_start_matches('\u{feff}')).into_iter().flat_map(split_json) {
         if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
             continue;
         }
+
         let read = |duplicate_keys: DuplicateKeyPolicy| {
             let options = skiff_objects::yaml::options(duplicate_keys);
             serde_yaml::from_str_with_options::<Value>(&text, options)
@@ -75,6 +76,7 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
         let line_in_file = |error: &serde_yaml::Error| {
             line + error.location().map_or(0, |location| (location.line() as usize).saturating_sub(1))
         };
+
         let has_two_kinds = text.lines().filter(|line| line.starts_with("kind:")).count() > 1;
         let mut parsed = read(DuplicateKeyPolicy::Error);
         let mut warning = None;
@@ -82,11 +84,12 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
             warning = Some(Warning::RepeatedKey { at: format!("{file}:{}", line_in_file(error)) });
             parsed = read(DuplicateKeyPolicy::LastWins);
         }
+
         let false_space = skiff_types::invisible::find_false_space(&text);
-        let false_space = false_space.map(|found| format!("{file}:{}: {found}", line + found.line - 1));
+        let false_space = false_space.map(|space| format!("{file}:{}: {space}", line + space.line - 1));
         let is_object = parsed.as_ref().is_ok_and(|value| value["kind"].is_string() && !value["metadata"].is_string());
         if let Some(message) = false_space.clone().filter(|_| !is_object) {
-            found.push(Err(message));
+            documents.push(Err(message));
             continue;
         }
         let warning = false_space.map(Warning::FalseSpace).or(warning);
@@ -95,11 +98,11 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
             Ok(Value::Null) => {}
             Ok(value) if value.is_object() => {
                 let document = Document { file: file.into(), line, text: text.into(), item: None, value, warning };
-                found.extend(expand(document).into_iter().map(Ok));
+                documents.extend(expand(document).into_iter().map(Ok));
             }
             Ok(_) => {
                 let line = line + first_line(&text);
-                found.push(Err(format!("{file}:{line}: an object was expected, with apiVersion and kind")));
+                documents.push(Err(format!("{file}:{line}: an object was expected, with apiVersion and kind")));
             }
             Err(error) => {
                 // The parser's message can quote the text.
@@ -108,11 +111,11 @@ fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, 
                     true => "invalid YAML (no details, because the document may hold a Secret)".into(),
                     false => strip_location(&error.to_string()),
                 };
-                found.push(Err(format!("{file}:{}: {message}", line_in_file(&error))));
+                documents.push(Err(format!("{file}:{}: {message}", line_in_file(&error))));
             }
         }
     }
-    found
+    documents
 }
 
 /// Returns the items of a `List` or of a typed list such as `PodList`, or else the document itself.
@@ -167,10 +170,10 @@ fn split(text: &str) -> Vec<(usize, String)> {
 
 /// Strips the parser's line numbers, which are relative to the document instead of the file.
 fn strip_location(message: &str) -> String {
-    let first = message.lines().next().unwrap_or_default();
-    let first = first.split(", set DuplicateKeyPolicy").next().unwrap_or_default();
-    let cut = first.find(" at line ").unwrap_or(first.len());
-    let text = first[..cut].trim_end_matches(':');
+    let first_line = message.lines().next().unwrap_or_default();
+    let first_line = first_line.split(", set DuplicateKeyPolicy").next().unwrap_or_default();
+    let end = first_line.find(" at line ").unwrap_or(first_line.len());
+    let text = first_line[..end].trim_end_matches(':');
     match text.strip_prefix("error: ").unwrap_or(text).split_once(": ") {
         Some((location, rest)) if location.starts_with("line ") => rest.to_owned(),
         _ => text.to_owned(),

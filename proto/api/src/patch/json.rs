@@ -95,19 +95,19 @@ impl Cost {
         let op = text("op");
         let path = text("path");
         let from = text("from");
-        let levels = |pointer: &str| pointer.matches('/').count();
+        let depth = |pointer: &str| pointer.matches('/').count();
 
-        let placed = match op {
+        let inserted_size = match op {
             "add" | "replace" => operation.get("value").map(Size::of),
             // A move to a deeper path must be measured, which takes as long as a copy.
-            "copy" | "move" if op == "copy" || levels(path) > levels(from) => {
+            "copy" | "move" if op == "copy" || depth(path) > depth(from) => {
                 let size = find(doc, from).map(Size::of);
                 self.copied_bytes += size.map_or(0, |size| size.bytes);
                 size
             }
             _ => None,
         };
-        if placed.is_some_and(|size| levels(path) + size.depth > DEPTH_MAX) {
+        if inserted_size.is_some_and(|size| depth(path) + size.depth > DEPTH_MAX) {
             return Err(TooLarge::Depth.into());
         }
         if self.copied_bytes > COPIED_BYTES_MAX {
@@ -115,15 +115,15 @@ impl Cost {
             return Err(Status::too_large(&detail));
         }
 
-        let shifted = |pointer: &str, removes: bool| match parent(doc, pointer) {
+        let shifts_at = |pointer: &str, is_removal: bool| match parent(doc, pointer) {
             Some(Value::Array(items)) if !pointer.ends_with("/-") => items.len(),
-            Some(Value::Object(members)) if removes => members.len(),
+            Some(Value::Object(members)) if is_removal => members.len(),
             _ => 0,
         };
         self.shifts += match op {
-            "add" | "copy" => shifted(path, false),
-            "remove" => shifted(path, true),
-            "move" => shifted(from, true) + shifted(path, false),
+            "add" | "copy" => shifts_at(path, false),
+            "remove" => shifts_at(path, true),
+            "move" => shifts_at(from, true) + shifts_at(path, false),
             _ => 0,
         };
         if self.shifts > SHIFTS_MAX {
@@ -146,19 +146,19 @@ fn apply_operation(doc: &mut Value, operation: &Value) -> Option<()> {
         "remove" => remove(doc, path).map(drop),
         "replace" => replace(doc, path, value()),
         "move" => {
-            let taken = remove(doc, text("from")?)?;
-            add(doc, path, taken)
+            let source_value = remove(doc, text("from")?)?;
+            add(doc, path, source_value)
         }
         "copy" => {
-            let taken = find(doc, text("from")?)?.clone();
-            add(doc, path, taken)
+            let source_value = find(doc, text("from")?)?.clone();
+            add(doc, path, source_value)
         }
         "test" => {
-            let want = value();
+            let expected = value();
             let is_equal = match find(doc, path) {
-                Some(found) => same_value(found, &want),
+                Some(actual) => same_value(actual, &expected),
                 // A missing member equals null if its parent exists.
-                None => want.is_null() && parent(doc, path).is_some(),
+                None => expected.is_null() && parent(doc, path).is_some(),
             };
             is_equal.then_some(())
         }
@@ -206,8 +206,8 @@ fn step<'a>(value: &'a Value, token: &str) -> Option<&'a Value> {
 /// An index into a list; negative ones count from the end.
 fn index(token: &str, len: usize) -> Option<usize> {
     let index: i64 = token.parse().ok()?;
-    let at = if index < 0 { index + len as i64 } else { index };
-    usize::try_from(at).ok().filter(|i| *i < len)
+    let position = if index < 0 { index + len as i64 } else { index };
+    usize::try_from(position).ok().filter(|i| *i < len)
 }
 
 fn parent<'a>(doc: &'a Value, path: &str) -> Option<&'a Value> {
@@ -230,8 +230,8 @@ fn parent_mut<'a>(doc: &'a mut Value, tokens: &[String]) -> Option<&'a mut Value
     tokens.iter().try_fold(doc, |value, token| match value {
         Value::Object(map) => map.get_mut(token),
         Value::Array(items) => {
-            let at = index(token, items.len())?;
-            items.get_mut(at)
+            let position = index(token, items.len())?;
+            items.get_mut(position)
         }
         _ => None,
     })
@@ -244,9 +244,9 @@ fn add(doc: &mut Value, path: &str, value: Value) -> Option<()> {
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
             let index: i64 = last.parse().ok()?;
-            let at = if index < 0 { index + items.len() as i64 + 1 } else { index };
-            let at = usize::try_from(at).ok().filter(|at| *at <= items.len())?;
-            items.insert(at, value);
+            let position = if index < 0 { index + items.len() as i64 + 1 } else { index };
+            let position = usize::try_from(position).ok().filter(|position| *position <= items.len())?;
+            items.insert(position, value);
         }
         _ => return None,
     }
@@ -262,8 +262,8 @@ fn remove(doc: &mut Value, path: &str) -> Option<Value> {
     match parent_mut(doc, &tokens)? {
         Value::Object(map) => map.shift_remove(&last),
         Value::Array(items) => {
-            let at = index(&last, items.len())?;
-            Some(items.remove(at))
+            let position = index(&last, items.len())?;
+            Some(items.remove(position))
         }
         _ => None,
     }
@@ -279,8 +279,8 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Option<()> {
     match parent_mut(doc, &tokens)? {
         Value::Object(map) => insert(map, last, value),
         Value::Array(items) => {
-            let at = index(&last, items.len())?;
-            items[at] = value;
+            let position = index(&last, items.len())?;
+            items[position] = value;
         }
         _ => return None,
     }

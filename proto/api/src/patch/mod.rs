@@ -74,8 +74,8 @@ fn undecodable_body(error: &skiff_json::Error) -> Status {
     Status::bad_request(format!("error decoding patch: {text}"))
 }
 
-fn not_a_map(found: &Value) -> Status {
-    let text = format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", kind_of(found));
+fn not_a_map(value: &Value) -> Status {
+    let text = format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", kind_of(value));
     Status::bad_request(format!("error decoding patch: {text}"))
 }
 

@@ -154,7 +154,7 @@ fn without_directives(value: &Value) -> Option<Value> {
                 item.as_object().is_some_and(|members| members.len() == 1 && members.contains_key(DIRECTIVE))
             };
             Some(Value::Array(
-                items.iter().filter(|i| !is_replace_directive(i)).filter_map(without_directives).collect(),
+                items.iter().filter(|item| !is_replace_directive(item)).filter_map(without_directives).collect(),
             ))
         }
         other => Some(other.clone()),
@@ -163,14 +163,16 @@ fn without_directives(value: &Value) -> Option<Value> {
 
 fn retain_keys(map: &mut Map, patch: &Map) -> Result<(), Status> {
     let Some(list) = patch.get(RETAIN_KEYS) else { return Ok(()) };
-    let bad = || Status::bad_request("invalid patch format of retainKeys");
-    let keep: HashSet<&str> = list.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
-    let has_stray =
-        |(key, value): (&String, &Value)| !key.starts_with('$') && !value.is_null() && !keep.contains(&key.as_str());
-    if patch.iter().any(has_stray) {
-        return Err(bad());
+    let invalid_format = || Status::bad_request("invalid patch format of retainKeys");
+    let retained_keys: HashSet<&str> =
+        list.as_array().ok_or_else(invalid_format)?.iter().filter_map(Value::as_str).collect();
+    let is_unlisted = |(key, value): (&String, &Value)| {
+        !key.starts_with('$') && !value.is_null() && !retained_keys.contains(&key.as_str())
+    };
+    if patch.iter().any(is_unlisted) {
+        return Err(invalid_format());
     }
-    map.retain(|key, _| keep.contains(&key.as_str()));
+    map.retain(|key, _| retained_keys.contains(&key.as_str()));
     Ok(())
 }
 
@@ -178,9 +180,9 @@ fn delete_from(map: &mut Map, list: &str, deleted: &Value) -> Result<(), Status>
     let Some(deleted) = deleted.as_array() else {
         return Err(Status::bad_request("invalid patch format of primitive list"));
     };
-    if let Some(Value::Array(have)) = map.get_mut(list) {
+    if let Some(Value::Array(current)) = map.get_mut(list) {
         let deleted: HashSet<&Value> = deleted.iter().collect();
-        have.retain(|item| !deleted.contains(item));
+        current.retain(|item| !deleted.contains(item));
     }
     Ok(())
 }
@@ -202,30 +204,33 @@ fn merge_list(current: &[Value], patch: &[Value], shape: Option<&Shape>) -> Resu
             };
 
             let mut merged = rest;
-            let mut named = Vec::new();
+            let mut patch_order = Vec::new();
             let mut repeats = HashMap::new();
-            let place = |(at, item): (usize, &Value)| Some((item.get(key.as_ref())?.clone(), at));
-            let mut places: HashMap<Value, usize> = merged.iter().enumerate().rev().filter_map(place).collect();
-            for part in patch.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
+            let key_and_index = |(index, item): (usize, &Value)| Some((item.get(key.as_ref())?.clone(), index));
+            let mut positions: HashMap<Value, usize> =
+                merged.iter().enumerate().rev().filter_map(key_and_index).collect();
+            for part in patch.iter().filter(|item| item.get(DIRECTIVE).is_none()) {
                 let part_map = part.as_object().ok_or_else(|| Status::generic("lists of lists are not supported"))?;
                 let id = key_of(part, key)?;
-                named.push(id.clone());
-                let at = *places.entry(id).or_insert(merged.len());
+                patch_order.push(id.clone());
+                let index = *positions.entry(id).or_insert(merged.len());
 
-                let count = repeats.entry(at).or_insert(0);
+                let count = repeats.entry(index).or_insert(0);
                 *count += 1;
                 if *count > REPEATS_MAX {
                     let detail = format!("a list in the patch has more than {REPEATS_MAX} items with the same {key}");
                     return Err(Status::too_large(&detail));
                 }
 
-                match merged.get_mut(at) {
-                    Some(Value::Object(found)) => merge_with_schema(found, part_map, MemberSchema::of(Some(item)))?,
+                match merged.get_mut(index) {
+                    Some(Value::Object(existing)) => {
+                        merge_with_schema(existing, part_map, MemberSchema::of(Some(item)))?
+                    }
                     _ => merged.extend(without_directives(part)),
                 }
             }
 
-            Ok(in_order(merged, &named, &keys_of(current, key), |item| item.get(key.as_ref())))
+            Ok(in_order(merged, &patch_order, &keys_of(current, key), |item| item.get(key.as_ref())))
         }
         Some(_) => {
             let mut seen: HashSet<&Value> = current.iter().collect();
@@ -259,15 +264,15 @@ fn merge_ordered(
     let current = current.unwrap_or_default();
     let ordered = match strategy(shape) {
         Some((ListMerge::Key(key), _)) => {
-            let named: Vec<Value> = order.iter().map(|item| key_of(item, key)).collect::<Result<_, _>>()?;
-            let places = positions_of(&named);
-            let fits = |item: &Value| {
-                item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| places.contains_key(id))
+            let patch_order: Vec<Value> = order.iter().map(|item| key_of(item, key)).collect::<Result<_, _>>()?;
+            let positions = positions_of(&patch_order);
+            let is_ordered = |item: &Value| {
+                item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| positions.contains_key(id))
             };
-            if !patch.into_iter().flatten().all(fits) {
+            if !patch.into_iter().flatten().all(is_ordered) {
                 return Err(out_of_order(patch, order, list));
             }
-            in_order(merged, &named, &keys_of(&current, key), |item| item.get(key.as_ref()))
+            in_order(merged, &patch_order, &keys_of(&current, key), |item| item.get(key.as_ref()))
         }
         _ => in_order(merged, order, &current, |item| Some(item)),
     };
@@ -276,12 +281,12 @@ fn merge_ordered(
     Ok(())
 }
 
-fn out_of_order(want: Option<&Vec<Value>>, order: &[Value], list: &str) -> Status {
-    let shown = |items: &[Value]| Value::Array(items.to_vec()).to_string();
+fn out_of_order(patch: Option<&Vec<Value>>, order: &[Value], list: &str) -> Status {
+    let format_list = |items: &[Value]| Value::Array(items.to_vec()).to_string();
     Status::generic(format!(
         "The order in patch list:\n{}\n doesn't match {SET_ORDER}{list} list:\n{}\n",
-        shown(want.map_or(&[], |items| items)),
-        shown(order)
+        format_list(patch.map_or(&[], |items| items)),
+        format_list(order)
     ))
 }
 
@@ -292,13 +297,13 @@ fn key_of(item: &Value, key: &str) -> Result<Value, Status> {
 }
 
 fn keys_of(items: &[Value], key: &str) -> Vec<Value> {
-    items.iter().filter_map(|i| i.get(key).cloned()).collect()
+    items.iter().filter_map(|item| item.get(key).cloned()).collect()
 }
 
-/// Removes the items marked `$patch: delete` from `have`. Returns `None` if there is a `$patch: replace` item.
-fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Option<Vec<Value>>, Status> {
+/// Removes the items marked `$patch: delete` from `current`. Returns `None` if there is a `$patch: replace` item.
+fn apply_item_directives(current: &[Value], patch: &[Value], key: &str) -> Result<Option<Vec<Value>>, Status> {
     let mut deleted = HashSet::new();
-    for item in want {
+    for item in patch {
         match item.get(DIRECTIVE) {
             None => {}
             Some(Value::String(directive)) if directive == "replace" => return Ok(None),
@@ -311,17 +316,17 @@ fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Op
             Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
         }
     }
-    Ok(Some(have.iter().filter(|item| item.get(key).is_none_or(|id| !deleted.contains(id))).cloned().collect()))
+    Ok(Some(current.iter().filter(|item| item.get(key).is_none_or(|id| !deleted.contains(id))).cloned().collect()))
 }
 
 /// The items of a replacement list, without directives.
-fn plain_items(want: &[Value]) -> Vec<Value> {
-    want.iter().filter(|i| i.get(DIRECTIVE).is_none()).filter_map(without_directives).collect()
+fn plain_items(patch: &[Value]) -> Vec<Value> {
+    patch.iter().filter(|item| item.get(DIRECTIVE).is_none()).filter_map(without_directives).collect()
 }
 
 /// The first index of each value.
 fn positions_of(order: &[Value]) -> HashMap<&Value, usize> {
-    order.iter().enumerate().rev().map(|(at, value)| (value, at)).collect()
+    order.iter().enumerate().rev().map(|(index, value)| (value, index)).collect()
 }
 
 /// Interleaves the patch's items (in patch order) with the others (in server order).
@@ -334,24 +339,24 @@ fn in_order(
     let patch_order = &positions_of(patch_order);
     let server_order = &positions_of(server_order);
     let position = |order: &HashMap<&Value, usize>, item: &Value| order.get(id(item)?).copied();
-    let (mut named, mut others): (Vec<Value>, Vec<Value>) =
+    let (mut patched, mut others): (Vec<Value>, Vec<Value>) =
         items.into_iter().partition(|item| position(patch_order, item).is_some());
-    named.sort_by_cached_key(|item| position(patch_order, item));
+    patched.sort_by_cached_key(|item| position(patch_order, item));
     others.sort_by_cached_key(|item| position(server_order, item));
 
-    let mut out = Vec::with_capacity(named.len() + others.len());
-    let mut named = named.into_iter().peekable();
+    let mut out = Vec::with_capacity(patched.len() + others.len());
+    let mut patched = patched.into_iter().peekable();
     let mut others = others.into_iter().peekable();
-    while let (Some(other), Some(name)) = (others.peek(), named.peek()) {
-        let other_first = match (position(server_order, other), position(server_order, name)) {
-            (Some(left_position), Some(right_position)) => left_position < right_position,
+    while let (Some(other), Some(patched_item)) = (others.peek(), patched.peek()) {
+        let is_other_first = match (position(server_order, other), position(server_order, patched_item)) {
+            (Some(other_position), Some(patched_position)) => other_position < patched_position,
             _ => false,
         };
-        out.extend(if other_first { others.next() } else { named.next() });
+        out.extend(if is_other_first { others.next() } else { patched.next() });
     }
 
     out.extend(others);
-    out.extend(named);
+    out.extend(patched);
     out
 }
 

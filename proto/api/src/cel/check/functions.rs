@@ -313,8 +313,8 @@ pub(super) fn call<'s>(name: &str, target: Option<&Type<'s>>, args: &[Type<'s>])
         });
     }
 
-    let Some(known) = FUNCTIONS.get(name) else { return Resolution::Unknown };
-    let matching: Vec<&Function> = known.iter().filter(|function| function.accepts(target, args)).collect();
+    let Some(overloads) = FUNCTIONS.get(name) else { return Resolution::Unknown };
+    let matching: Vec<&Function> = overloads.iter().filter(|function| function.accepts(target, args)).collect();
     let mut results = matching.iter().map(|function| result(function.result, target.or(args.first()), args));
     match results.next() {
         None => Resolution::NoOverload,
@@ -327,29 +327,31 @@ pub(super) fn call<'s>(name: &str, target: Option<&Type<'s>>, args: &[Type<'s>])
 impl Function {
     fn accepts(&self, target: Option<&Type<'_>>, args: &[Type<'_>]) -> bool {
         let is_target = match (self.target, target) {
-            (Some(word), Some(kind)) => fits(word, kind),
+            (Some(type_name), Some(kind)) => fits(type_name, kind),
             (None, None) => true,
             _ => false,
         };
-        is_target && self.args.len() == args.len() && self.args.iter().zip(args).all(|(word, kind)| fits(word, kind))
+        is_target
+            && self.args.len() == args.len()
+            && self.args.iter().zip(args).all(|(type_name, kind)| fits(type_name, kind))
     }
 }
 
-fn fits(word: &str, kind: &Type<'_>) -> bool {
+fn fits(type_name: &str, kind: &Type<'_>) -> bool {
     match kind {
         Type::Dyn => true,
-        Type::List(_) => matches!(word, "list" | "any"),
-        Type::Map(..) => matches!(word, "map" | "any"),
-        Type::Optional(_) => matches!(word, "optional" | "any"),
-        Type::Object(_) | Type::Schema(_) => word == "any",
-        Type::Named(name) => word == name || word == "any",
-        other => word == "any" || other.to_string() == word,
+        Type::List(_) => matches!(type_name, "list" | "any"),
+        Type::Map(..) => matches!(type_name, "map" | "any"),
+        Type::Optional(_) => matches!(type_name, "optional" | "any"),
+        Type::Object(_) | Type::Schema(_) => type_name == "any",
+        Type::Named(name) => type_name == name || type_name == "any",
+        other => type_name == "any" || other.to_string() == type_name,
     }
 }
 
-fn result<'s>(word: &str, first: Option<&Type<'s>>, args: &[Type<'s>]) -> Type<'s> {
+fn result<'s>(type_name: &str, first: Option<&Type<'s>>, args: &[Type<'s>]) -> Type<'s> {
     let first = first.cloned().unwrap_or(Type::Dyn);
-    match word {
+    match type_name {
         "any" | "dyn" => Type::Dyn,
         "bool" => Type::Bool,
         "int" => Type::Int,

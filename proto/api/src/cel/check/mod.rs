@@ -29,12 +29,12 @@ pub(super) type Types<'s> = HashMap<u64, Type<'s>>;
 pub(super) fn check<'s>(
     expression: &IdedExpr,
     source: &SourceInfo,
-    names: &Declarations<'s>,
+    declarations: &Declarations<'s>,
 ) -> Result<(Type<'s>, Types<'s>), String> {
-    let mut checker = Checker { names: names.clone(), errors: Vec::new(), types: Types::new() };
-    let found = checker.type_of(expression);
+    let mut checker = Checker { declarations: declarations.clone(), errors: Vec::new(), types: Types::new() };
+    let result_type = checker.type_of(expression);
     if checker.errors.is_empty() {
-        return Ok((found, checker.types));
+        return Ok((result_type, checker.types));
     }
 
     checker.errors.sort_by_key(|(id, _)| source.offset_for(*id));
@@ -54,15 +54,15 @@ pub(super) fn check<'s>(
 /// Formats an error with its source line and a caret.
 fn format_error(source: &SourceInfo, id: u64, message: &str) -> String {
     let start = source.offset_for(id).map_or(0, |(start, _)| start as usize);
-    let before: String = source.source.chars().take(start).collect();
-    let line = before.matches('\n').count();
-    let column = before.chars().rev().take_while(|character| *character != '\n').count();
+    let preceding_text: String = source.source.chars().take(start).collect();
+    let line = preceding_text.matches('\n').count();
+    let column = preceding_text.chars().rev().take_while(|character| *character != '\n').count();
     let text = source.source.lines().nth(line).unwrap_or_default();
     format!("ERROR: <input>:{}:{}: {message}\n | {text}\n | {}^", line + 1, column + 1, ".".repeat(column))
 }
 
 struct Checker<'s> {
-    names: Declarations<'s>,
+    declarations: Declarations<'s>,
     errors: Vec<(u64, String)>,
     types: Types<'s>,
 }
@@ -74,16 +74,16 @@ impl<'s> Checker<'s> {
     }
 
     fn resolve_name(&self, name: &str) -> Option<Type<'s>> {
-        self.names.iter().rev().find(|(known, _)| known == name).map(|(_, kind)| kind.clone())
+        self.declarations.iter().rev().find(|(declared_name, _)| declared_name == name).map(|(_, kind)| kind.clone())
     }
 
     fn type_of(&mut self, expression: &IdedExpr) -> Type<'s> {
-        let found = self.found(expression);
-        self.types.insert(expression.id, found.clone());
-        found
+        let result_type = self.infer(expression);
+        self.types.insert(expression.id, result_type.clone());
+        result_type
     }
 
-    fn found(&mut self, expression: &IdedExpr) -> Type<'s> {
+    fn infer(&mut self, expression: &IdedExpr) -> Type<'s> {
         let id = expression.id;
         match &expression.expr {
             Expr::Literal(value) => match value {
@@ -97,20 +97,20 @@ impl<'s> Checker<'s> {
             },
             Expr::Ident(name) => {
                 let is_type = super::TYPES.contains(&name.as_str());
-                let known = self.resolve_name(name).or_else(|| is_type.then_some(Type::Meta));
-                known.unwrap_or_else(|| {
+                let resolved = self.resolve_name(name).or_else(|| is_type.then_some(Type::Meta));
+                resolved.unwrap_or_else(|| {
                     self.report_error(id, format!("undeclared reference to '{name}' (in container '')"))
                 })
             }
             Expr::Select(select) => self.select(id, select),
             Expr::Call(call) => self.call(id, call),
-            Expr::Comprehension(over) => self.comprehension(over),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
             Expr::List(list) => {
                 let items: Vec<Type<'s>> = list.elements.iter().map(|item| self.type_of(item)).collect();
-                let is_plain = list.optional_indices.is_empty();
+                let has_no_optionals = list.optional_indices.is_empty();
                 // An empty list unifies with any list type.
                 let item = items.into_iter().reduce(Type::unify).unwrap_or(Type::Null);
-                Type::list(if is_plain { item } else { Type::Dyn })
+                Type::list(if has_no_optionals { item } else { Type::Dyn })
             }
             Expr::Map(map) => {
                 let mut keys = Vec::new();
@@ -127,9 +127,9 @@ impl<'s> Checker<'s> {
                         values.push(if entry.optional { Type::Dyn } else { value });
                     }
                 }
-                let joined =
+                let common_type =
                     |types: Vec<Type<'s>>| Box::new(types.into_iter().reduce(Type::unify).unwrap_or(Type::Dyn));
-                Type::Map(joined(keys), joined(values))
+                Type::Map(common_type(keys), common_type(values))
             }
             Expr::Struct(object) => {
                 for entry in &object.entries {
@@ -148,12 +148,12 @@ impl<'s> Checker<'s> {
     }
 
     fn select(&mut self, id: u64, select: &SelectExpr) -> Type<'s> {
-        if let Some(found) = path(select).and_then(|path| self.resolve_name(&path)) {
-            return found;
+        if let Some(result_type) = path(select).and_then(|path| self.resolve_name(&path)) {
+            return result_type;
         }
         let operand = self.type_of(&select.operand);
-        let found = self.field(id, operand, &select.field);
-        if select.test { Type::Bool } else { found }
+        let result_type = self.field(id, operand, &select.field);
+        if select.test { Type::Bool } else { result_type }
     }
 
     fn field(&mut self, id: u64, operand: Type<'s>, name: &str) -> Type<'s> {
@@ -163,11 +163,11 @@ impl<'s> Checker<'s> {
             Type::Map(_, value) => *value,
             Type::Optional(inner) => Type::optional(self.field(id, *inner, name)),
             Type::Object(object) => {
-                let found = object.fields.iter().find(|(known, _)| known == name).map(|(_, kind)| kind.clone());
-                found.unwrap_or_else(|| undefined(self))
+                let field_type = object.fields.iter().find(|(field, _)| field == name).map(|(_, kind)| kind.clone());
+                field_type.unwrap_or_else(|| undefined(self))
             }
             Type::Schema(schema) => schema.0.field(name).unwrap_or_else(|| undefined(self)),
-            Type::Named(ref known) if known.starts_with("Object") || known == "JSONPatch" => Type::Dyn,
+            Type::Named(ref type_name) if type_name.starts_with("Object") || type_name == "JSONPatch" => Type::Dyn,
             other => self.report_error(id, format!("type '{other}' does not support field selection")),
         }
     }
@@ -187,8 +187,8 @@ impl<'s> Checker<'s> {
         let name =
             namespace.map_or_else(|| call.func_name.clone(), |namespace| format!("{namespace}.{}", call.func_name));
 
-        if let Some(known) = self.operator(id, call, &args) {
-            return known;
+        if let Some(result_type) = self.operator(id, call, &args) {
+            return result_type;
         }
         if let ("matches", Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(pattern)) })) =
             (name.as_str(), call.args.last())
@@ -198,7 +198,7 @@ impl<'s> Checker<'s> {
         }
 
         match functions::call(&name, target.as_ref(), &args) {
-            Resolution::Returns(found) => found,
+            Resolution::Returns(result_type) => result_type,
             Resolution::Unknown => self.report_error(id, format!("undeclared reference to '{name}' (in container '')")),
             Resolution::NoOverload => self.no_overload(id, &name, target.as_ref(), &args),
         }
@@ -216,9 +216,9 @@ impl<'s> Checker<'s> {
         let is_number = |kind: &Type<'s>| matches!(kind, Type::Int | Type::Uint | Type::Double);
         let name = call.func_name.as_str();
 
-        let (is_valid, found) = match (name, args) {
-            (operators::CONDITIONAL, [condition, yes, no]) => {
-                (is_bool(condition) && yes.is_compatible(no), yes.clone().unify(no.clone()))
+        let (is_valid, result_type) = match (name, args) {
+            (operators::CONDITIONAL, [condition, if_true, if_false]) => {
+                (is_bool(condition) && if_true.is_compatible(if_false), if_true.clone().unify(if_false.clone()))
             }
             (operators::LOGICAL_AND | operators::LOGICAL_OR, [left, right]) => {
                 (is_bool(left) && is_bool(right), Type::Bool)
@@ -234,9 +234,9 @@ impl<'s> Checker<'s> {
                 _ => (false, Type::Bool),
             },
             (operators::INDEX | operators::OPT_INDEX, [collection, key]) => {
-                let (is_valid, found) = check_index(collection, key);
-                let wraps = name == operators::OPT_INDEX && !matches!(found, Type::Optional(_));
-                (is_valid, if wraps { Type::optional(found) } else { found })
+                let (is_valid, result_type) = check_index(collection, key);
+                let needs_optional = name == operators::OPT_INDEX && !matches!(result_type, Type::Optional(_));
+                (is_valid, if needs_optional { Type::optional(result_type) } else { result_type })
             }
             (operators::OPT_SELECT, [operand, _]) => {
                 let field = match &call.args[1].expr {
@@ -244,18 +244,18 @@ impl<'s> Checker<'s> {
                     _ => return Some(Type::Dyn),
                 };
                 return Some(match self.field(id, operand.clone(), &field) {
-                    found @ Type::Optional(_) => found,
-                    found => Type::optional(found),
+                    result_type @ Type::Optional(_) => result_type,
+                    result_type => Type::optional(result_type),
                 });
             }
             _ => return None,
         };
 
-        Some(if is_valid { found } else { self.no_overload(id, name, None, args) })
+        Some(if is_valid { result_type } else { self.no_overload(id, name, None, args) })
     }
 
-    fn comprehension(&mut self, over: &ComprehensionExpr) -> Type<'s> {
-        let range = self.type_of(&over.iter_range);
+    fn comprehension(&mut self, comprehension: &ComprehensionExpr) -> Type<'s> {
+        let range = self.type_of(&comprehension.iter_range);
         let item = match range {
             Type::List(item) => item.or_dyn(),
             Type::Map(key, _) => *key,
@@ -264,23 +264,24 @@ impl<'s> Checker<'s> {
                 let message = format!(
                     "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
                 );
-                self.report_error(over.iter_range.id, message)
+                self.report_error(comprehension.iter_range.id, message)
             }
         };
 
-        let init = self.type_of(&over.accu_init);
-        let depth = self.names.len();
-        self.names.push((over.accu_var.clone(), init.clone()));
-        self.names.push((over.iter_var.clone(), item));
+        let init = self.type_of(&comprehension.accu_init);
+        let depth = self.declarations.len();
+        self.declarations.push((comprehension.accu_var.clone(), init.clone()));
+        self.declarations.push((comprehension.iter_var.clone(), item));
         // A `cel.bind` variable has its initializer's type. A loop accumulator has the step's type.
-        let binds = matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner());
-        let step = if binds { init } else { self.type_of(&over.loop_step) };
+        let condition = &comprehension.loop_cond.expr;
+        let is_binding = matches!(condition, Expr::Literal(LiteralValue::Boolean(value)) if !*value.inner());
+        let step = if is_binding { init } else { self.type_of(&comprehension.loop_step) };
 
-        self.names.truncate(depth);
-        self.names.push((over.accu_var.clone(), step));
-        let found = self.type_of(&over.result);
-        self.names.truncate(depth);
-        found
+        self.declarations.truncate(depth);
+        self.declarations.push((comprehension.accu_var.clone(), step));
+        let result_type = self.type_of(&comprehension.result);
+        self.declarations.truncate(depth);
+        result_type
     }
 }
 
@@ -288,10 +289,10 @@ impl<'s> Checker<'s> {
 fn check_index<'s>(collection: &Type<'s>, key: &Type<'s>) -> (bool, Type<'s>) {
     match collection {
         Type::List(item) => (matches!(key, Type::Int | Type::Uint | Type::Double | Type::Dyn), item.clone().or_dyn()),
-        Type::Map(known, value) => (known.is_compatible(key), (**value).clone()),
+        Type::Map(key_type, value) => (key_type.is_compatible(key), (**value).clone()),
         Type::Optional(inner) => {
-            let (is_valid, found) = check_index(inner, key);
-            (is_valid, Type::optional(found))
+            let (is_valid, element_type) = check_index(inner, key);
+            (is_valid, Type::optional(element_type))
         }
         Type::Dyn => (true, Type::Dyn),
         _ => (false, Type::Dyn),
@@ -303,12 +304,12 @@ fn path(select: &SelectExpr) -> Option<String> {
     if select.test {
         return None;
     }
-    let before = match &select.operand.expr {
+    let parent = match &select.operand.expr {
         Expr::Ident(name) => name.clone(),
         Expr::Select(inner) => path(inner)?,
         _ => return None,
     };
-    Some(format!("{before}.{}", select.field))
+    Some(format!("{parent}.{}", select.field))
 }
 
 #[cfg(test)]

@@ -25,12 +25,12 @@ pub(super) struct Estimate<'s> {
     /// `None` if unknown.
     pub(super) size: Option<Range>,
     pub(super) entries: Option<Entries>,
-    pub(super) place: SchemaLocation<'s>,
+    pub(super) location: SchemaLocation<'s>,
 }
 
 impl Estimate<'_> {
     pub(super) fn costs(cost: u64) -> Self {
-        Estimate { cost, size: None, entries: None, place: SchemaLocation::Computed }
+        Estimate { cost, size: None, entries: None, location: SchemaLocation::Computed }
     }
 
     pub(super) fn size(&self) -> Range {
@@ -39,9 +39,9 @@ impl Estimate<'_> {
 }
 
 /// Characters scanned per cost unit.
-const CHARACTERS: u64 = 10;
+const CHARACTERS_PER_UNIT: u64 = 10;
 /// Regex pattern characters per cost unit.
-const PATTERN_CHARACTERS: u64 = 4;
+const PATTERN_CHARACTERS_PER_UNIT: u64 = 4;
 /// Cost of an authorization check.
 const AUTHORIZATION_UNITS: u64 = 350_000;
 /// Assumed regex cost for validating a named format.
@@ -74,21 +74,21 @@ impl CallEstimate {
 
 /// Cost of scanning a string of this size.
 fn scan_cost(size: Range) -> u64 {
-    size.max.div_ceil(CHARACTERS)
+    size.max.div_ceil(CHARACTERS_PER_UNIT)
 }
 
 /// Cost of a regex search.
 fn regex_cost(text: Range, pattern: Range) -> u64 {
-    scan_cost(text.plus(Range::exactly(1))).saturating_mul(pattern.max.div_ceil(PATTERN_CHARACTERS))
+    scan_cost(text.plus(Range::exactly(1))).saturating_mul(pattern.max.div_ceil(PATTERN_CHARACTERS_PER_UNIT))
 }
 
 impl CallArgs<'_, '_> {
-    fn arg(&self, at: usize) -> Range {
-        self.args.get(at).map_or(Range::ZERO, Estimate::size)
+    fn arg(&self, index: usize) -> Range {
+        self.args.get(index).map_or(Range::ZERO, Estimate::size)
     }
 
-    fn entries(&self, at: usize) -> Option<Entries> {
-        self.args.get(at)?.entries
+    fn entries(&self, index: usize) -> Option<Entries> {
+        self.args.get(index)?.entries
     }
 
     fn is_any(&self, predicate: impl Fn(&Type<'_>) -> bool) -> bool {
@@ -96,8 +96,8 @@ impl CallArgs<'_, '_> {
     }
 
     /// The value of an integer literal argument.
-    fn number(&self, at: usize) -> Option<u64> {
-        match &self.call.args.get(at)?.expr {
+    fn number(&self, index: usize) -> Option<u64> {
+        match &self.call.args.get(index)?.expr {
             Expr::Literal(LiteralValue::Int(number)) => Some(u64::try_from(*number.inner()).unwrap_or(u64::MAX)),
             _ => None,
         }
@@ -112,7 +112,7 @@ pub(super) fn cost(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
 }
 
 /// The union of two entry size estimates, or `None` if either is unknown.
-fn either(left: Option<Entries>, right: Option<Entries>) -> Option<Entries> {
+fn union_entries(left: Option<Entries>, right: Option<Entries>) -> Option<Entries> {
     left.zip(right).map(|(left, right)| (left.0.or(right.0), left.1.or(right.1)))
 }
 
@@ -126,7 +126,7 @@ fn function(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
     match name {
         operators::LOGICAL_AND | operators::LOGICAL_OR => CallEstimate::costs(0),
         operators::CONDITIONAL => {
-            let entries = either(call_args.entries(1), call_args.entries(2));
+            let entries = union_entries(call_args.entries(1), call_args.entries(2));
             CallEstimate { entries, ..CallEstimate::with_size(0, second.or(call_args.arg(2))) }
         }
         operators::ADD => sum(call_args, first.plus(second)),
@@ -134,12 +134,12 @@ fn function(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
             CallEstimate::costs(1)
         }
         operators::EQUALS | operators::NOT_EQUALS => {
-            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS))
+            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS_PER_UNIT))
         }
         operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS
             if call_args.is_any(is_text) =>
         {
-            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS))
+            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS_PER_UNIT))
         }
         operators::IN if matches!(call_args.kinds[..], [_, Type::List(_)]) => CallEstimate::costs(second.max),
         operators::INDEX => {
@@ -171,7 +171,10 @@ fn sum(call_args: &CallArgs<'_, '_>, size: Range) -> CallEstimate {
     if call_args.is_any(is_text) {
         CallEstimate::with_size(scan_cost(size), size)
     } else if call_args.is_any(|kind| matches!(kind, Type::List(_))) {
-        CallEstimate { entries: either(call_args.entries(0), call_args.entries(1)), ..CallEstimate::with_size(1, size) }
+        CallEstimate {
+            entries: union_entries(call_args.entries(0), call_args.entries(1)),
+            ..CallEstimate::with_size(1, size)
+        }
     } else {
         CallEstimate::costs(1)
     }
@@ -189,17 +192,17 @@ fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallAr
         "format" => CallEstimate::with_size(scan_cost(size), size.plus(first)),
         "lowerAscii" | "upperAscii" | "substring" | "trim" => CallEstimate::with_size(scan_cost(size), size),
         "replace" => CallEstimate::with_size(
-            size.max.div_ceil(CHARACTERS / 2),
+            size.max.div_ceil(CHARACTERS_PER_UNIT / 2),
             size_after_replace(size, first, call_args.arg(1)),
         ),
         "split" => {
             let parts = call_args.number(1).unwrap_or(size.max);
-            CallEstimate::with_size(size.max.div_ceil(CHARACTERS / 2), Range::up_to(parts))
+            CallEstimate::with_size(size.max.div_ceil(CHARACTERS_PER_UNIT / 2), Range::up_to(parts))
         }
         "join" => {
             let items = size.times(items(target).unwrap_or(Range::UNKNOWN));
-            let between = Range { min: size.min.saturating_sub(1), max: size.max.saturating_sub(1) };
-            let size = items.plus(first.times(between));
+            let separators = Range { min: size.min.saturating_sub(1), max: size.max.saturating_sub(1) };
+            let size = items.plus(first.times(separators));
             CallEstimate::with_size(scan_cost(size), size)
         }
         "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" => match kind {
@@ -220,7 +223,7 @@ fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallAr
 
 /// The size of a list's items.
 fn items(list: &Estimate<'_>) -> Option<Range> {
-    let declared = match list.place {
+    let declared = match list.location {
         super::SchemaLocation::At(declared) => declared.inner().map(|item| Range::up_to(item.size_max)),
         _ => None,
     };

@@ -47,7 +47,7 @@ impl<'e, 's> Estimator<'e, 's> {
             Expr::Ident(name) => self.name(name),
             Expr::Select(select) => self.select(select),
             Expr::Call(call) => self.call(call),
-            Expr::Comprehension(over) => self.comprehension(over),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
             Expr::List(list) => {
                 let items: Vec<_> = list.elements.iter().map(|item| self.estimate(item)).collect();
                 let sizes = items.iter().map(Estimate::size).reduce(Range::or).unwrap_or(Range::ZERO);
@@ -81,32 +81,37 @@ impl<'e, 's> Estimator<'e, 's> {
             Expr::Unspecified => Estimate::costs(0),
         };
 
-        estimate.size =
-            estimate.size.or_else(|| self.declared_size(estimate.place)).or_else(|| typed_size(self.kind(expression)));
+        estimate.size = estimate
+            .size
+            .or_else(|| self.declared_size(estimate.location))
+            .or_else(|| typed_size(self.kind(expression)));
         estimate
     }
 
     fn name(&self, name: &str) -> Estimate<'s> {
-        let known = self.names.iter().rev().find(|(known, _)| *known == name).map(|(_, known)| *known);
-        let Some(known) = known else { return Estimate { place: SchemaLocation::At(self.root), ..Estimate::costs(1) } };
+        let binding =
+            self.names.iter().rev().find(|(bound_name, _)| *bound_name == name).map(|(_, estimate)| *estimate);
+        let Some(binding) = binding else {
+            return Estimate { location: SchemaLocation::At(self.root), ..Estimate::costs(1) };
+        };
         // The schema's size limit takes precedence over the loop's estimate.
-        Estimate { cost: 1, size: self.declared_size(known.place).or(known.size), ..known }
+        Estimate { cost: 1, size: self.declared_size(binding.location).or(binding.size), ..binding }
     }
 
-    fn declared_size(&self, place: SchemaLocation<'_>) -> Option<Range> {
-        match place {
+    fn declared_size(&self, location: SchemaLocation<'_>) -> Option<Range> {
+        match location {
             SchemaLocation::At(declared) => Some(Range::up_to(declared.size_max)),
             SchemaLocation::Computed | SchemaLocation::Unknown => None,
         }
     }
 
-    /// The location of a child of the value at `place`.
-    fn below(
+    /// The location of a child of the value at `location`.
+    fn child_location(
         &self,
-        place: SchemaLocation<'s>,
+        location: SchemaLocation<'s>,
         part: impl FnOnce(&'s Declared) -> Option<&'s Declared>,
     ) -> SchemaLocation<'s> {
-        match place {
+        match location {
             SchemaLocation::Computed => SchemaLocation::At(self.root),
             SchemaLocation::At(declared) => part(declared).map_or(SchemaLocation::Unknown, SchemaLocation::At),
             SchemaLocation::Unknown => SchemaLocation::Unknown,
@@ -119,8 +124,8 @@ impl<'e, 's> Estimator<'e, 's> {
             return Estimate::costs(operand.cost);
         }
         let is_counted = matches!(self.kind(&select.operand), Type::Map(..) | Type::Object(_) | Type::Schema(_));
-        let place = self.below(operand.place, |declared| declared.field(&select.field));
-        Estimate { place, ..Estimate::costs(operand.cost.saturating_add(u64::from(is_counted))) }
+        let location = self.child_location(operand.location, |declared| declared.field(&select.field));
+        Estimate { location, ..Estimate::costs(operand.cost.saturating_add(u64::from(is_counted))) }
     }
 
     fn call(&mut self, call: &'e CallExpr) -> Estimate<'s> {
@@ -142,7 +147,7 @@ impl<'e, 's> Estimator<'e, 's> {
         let name =
             namespace.map_or_else(|| call.func_name.clone(), |namespace| format!("{namespace}.{}", call.func_name));
         let call_args = functions::CallArgs {
-            target: target.as_ref().map(|(known, kind)| (known, *kind)),
+            target: target.as_ref().map(|(estimate, kind)| (estimate, *kind)),
             args: &args,
             kinds: &kinds,
             call,
@@ -151,47 +156,52 @@ impl<'e, 's> Estimator<'e, 's> {
 
         let operands_cost = match (name.as_str(), &args[..]) {
             // Only one branch is evaluated.
-            (operators::CONDITIONAL, [condition, yes, no]) => condition.cost.saturating_add(yes.cost.max(no.cost)),
+            (operators::CONDITIONAL, [condition, if_true, if_false]) => {
+                condition.cost.saturating_add(if_true.cost.max(if_false.cost))
+            }
             _ => {
-                let parts = args.iter().chain(target.iter().map(|(known, _)| known));
+                let parts = args.iter().chain(target.iter().map(|(estimate, _)| estimate));
                 parts.fold(0, |total: u64, part| total.saturating_add(part.cost))
             }
         };
-        let place = match (name.as_str(), &args[..]) {
-            (operators::INDEX, [operand, _]) => self.below(operand.place, Declared::inner),
+        let location = match (name.as_str(), &args[..]) {
+            (operators::INDEX, [operand, _]) => self.child_location(operand.location, Declared::inner),
             _ => SchemaLocation::Computed,
         };
         Estimate {
             cost: call_cost.cost.saturating_add(operands_cost),
             size: call_cost.size,
             entries: call_cost.entries,
-            place,
+            location,
         }
     }
 
-    fn comprehension(&mut self, over: &'e ComprehensionExpr) -> Estimate<'s> {
-        if matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner()) {
-            return self.binding(over);
+    fn comprehension(&mut self, comprehension: &'e ComprehensionExpr) -> Estimate<'s> {
+        let loop_condition = &comprehension.loop_cond.expr;
+        let is_binding = matches!(loop_condition, Expr::Literal(LiteralValue::Boolean(value)) if !*value.inner());
+        if is_binding {
+            return self.binding(comprehension);
         }
-        let range = self.estimate(&over.iter_range);
-        let init = self.estimate(&over.accu_init);
+
+        let range = self.estimate(&comprehension.iter_range);
+        let init = self.estimate(&comprehension.accu_init);
 
         let depth = self.names.len();
-        self.names.push((&over.accu_var, init));
-        let is_paired = over.iter_var == PAIR;
-        let item = if is_paired { range } else { self.item(&over.iter_range, &range) };
-        self.names.push((&over.iter_var, item));
-        let condition = self.estimate(&over.loop_cond);
-        let step = self.estimate(&over.loop_step);
+        self.names.push((&comprehension.accu_var, init));
+        let is_paired = comprehension.iter_var == PAIR;
+        let item = if is_paired { range } else { self.item(&comprehension.iter_range, &range) };
+        self.names.push((&comprehension.iter_var, item));
+        let condition = self.estimate(&comprehension.loop_cond);
+        let step = self.estimate(&comprehension.loop_step);
         self.names.truncate(depth + 1);
-        let result = self.estimate(&over.result);
+        let result = self.estimate(&comprehension.result);
         self.names.truncate(depth);
 
-        let is_accumulated = matches!(over.accu_init.expr, Expr::List(_) | Expr::Map(_));
+        let is_accumulated = matches!(comprehension.accu_init.expr, Expr::List(_) | Expr::Map(_));
         let discount = if is_paired && is_accumulated { PAIR_UNITS } else { 0 };
-        let iteration = condition.cost.saturating_add(step.cost).saturating_sub(discount);
-        let iterations = range.size().max.saturating_mul(iteration);
-        let cost = [range.cost, init.cost, result.cost, iterations].into_iter().fold(0, u64::saturating_add);
+        let iteration_cost = condition.cost.saturating_add(step.cost).saturating_sub(discount);
+        let loop_cost = range.size().max.saturating_mul(iteration_cost);
+        let cost = [range.cost, init.cost, result.cost, loop_cost].into_iter().fold(0, u64::saturating_add);
 
         let size = if is_accumulated { Some(range.size()) } else { init.size };
         Estimate { size, entries: step.entries.filter(|_| is_accumulated), ..Estimate::costs(cost) }
@@ -211,42 +221,42 @@ impl<'e, 's> Estimator<'e, 's> {
         size: Option<Range>,
         part: impl FnOnce(&'s Declared) -> Option<&'s Declared>,
     ) -> Estimate<'s> {
-        let place = match operand.place {
+        let location = match operand.location {
             SchemaLocation::Computed if size.is_some() => SchemaLocation::Unknown,
-            place => self.below(place, part),
+            location => self.child_location(location, part),
         };
-        Estimate { size, place, ..Estimate::costs(0) }
+        Estimate { size, location, ..Estimate::costs(0) }
     }
 
     /// The estimate for `cel.bind`.
-    fn binding(&mut self, over: &'e ComprehensionExpr) -> Estimate<'s> {
+    fn binding(&mut self, comprehension: &'e ComprehensionExpr) -> Estimate<'s> {
         let depth = self.names.len();
-        let part = self.part(&over.accu_init);
-        let (cost, named) = match part {
+        let part = self.part(&comprehension.accu_init);
+        let (cost, bound_value) = match part {
             Some(part) => (0, part),
             None => {
-                let value = self.estimate(&over.accu_init);
+                let value = self.estimate(&comprehension.accu_init);
                 (value.cost.saturating_add(LIST_UNITS), value)
             }
         };
 
-        self.names.push((&over.accu_var, named));
-        let result = self.estimate(&over.result);
+        self.names.push((&comprehension.accu_var, bound_value));
+        let result = self.estimate(&comprehension.result);
         self.names.truncate(depth);
 
-        Estimate { cost: cost.saturating_add(result.cost), place: SchemaLocation::Computed, ..result }
+        Estimate { cost: cost.saturating_add(result.cost), location: SchemaLocation::Computed, ..result }
     }
 
     /// The key or value of a two-variable loop.
     fn part(&self, expression: &IdedExpr) -> Option<Estimate<'s>> {
         let Expr::Call(CallExpr { args, .. }) = &expression.expr else { return None };
-        let [IdedExpr { expr: Expr::Ident(pair), .. }, IdedExpr { expr: Expr::Literal(LiteralValue::Int(at)), .. }] =
+        let [IdedExpr { expr: Expr::Ident(pair), .. }, IdedExpr { expr: Expr::Literal(LiteralValue::Int(index)), .. }] =
             &args[..]
         else {
             return None;
         };
         let (_, range) = self.names.iter().rev().find(|(name, _)| *name == PAIR && pair == PAIR)?;
-        let is_key = *at.inner() == 0;
+        let is_key = *index.inner() == 0;
         let size = range.entries.map(|(key, value)| if is_key { key } else { value });
         Some(self.entry(range, size, |declared| if is_key { declared.key() } else { declared.inner() }))
     }

@@ -1,12 +1,12 @@
 //! CEL IP address and CIDR library.
 
-use super::{function_error, text, thing};
+use super::{function_error, opaque_type, text};
 use cel::common::types::{CelBool, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::net::IpAddr;
 
-thing!(Ip(IpAddr) = "net.IP");
-thing!(
+opaque_type!(Ip(IpAddr) = "net.IP");
+opaque_type!(
     /// An address and its prefix length.
     Cidr((IpAddr, u8)) = "net.CIDR"
 );
@@ -65,10 +65,10 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_member_overload!(env, fn is_link_local_multicast: (Ip) -> CelBool)?;
     add_member_overload!(env, fn is_link_local_unicast: (Ip) -> CelBool)?;
     add_member_overload!(env, fn is_global_unicast: (Ip) -> CelBool)?;
-    ranges(env)
+    declare_cidr_functions(env)
 }
 
-fn ranges(env: &mut Env) -> Result<(), DeclarationError> {
+fn declare_cidr_functions(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_cidr(value: &CelString<'_>) -> CelBool {
         split_cidr(value.inner()).is_some().into()
     }
@@ -86,7 +86,7 @@ fn ranges(env: &mut Env) -> Result<(), DeclarationError> {
     }
 
     fn masked(range: &Cidr) -> Cidr {
-        Cidr((first(range.0), range.0.1))
+        Cidr((base_address(range.0), range.0.1))
     }
 
     fn prefix_length(range: &Cidr) -> CelInt {
@@ -155,12 +155,12 @@ fn split_cidr(text: &str) -> Option<(IpAddr, u8)> {
 }
 
 /// The first address of a range.
-fn first((base, bits): (IpAddr, u8)) -> IpAddr {
+fn base_address((base, bits): (IpAddr, u8)) -> IpAddr {
     skiff_types::cidr::Cidr::around(base, bits).base()
 }
 
 fn range_contains(range: (IpAddr, u8), ip: IpAddr) -> bool {
-    range.0.is_ipv4() == ip.is_ipv4() && first(range) == first((ip, range.1))
+    range.0.is_ipv4() == ip.is_ipv4() && base_address(range) == base_address((ip, range.1))
 }
 
 fn range_contains_range(outer: (IpAddr, u8), inner: (IpAddr, u8)) -> bool {

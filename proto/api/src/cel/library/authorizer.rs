@@ -4,7 +4,7 @@
 //!
 //! Source: Kubernetes documentation, "Kubernetes authorizer library".
 
-use super::{function_error, text, thing};
+use super::{function_error, opaque_type, text};
 use crate::cel::BoxedVal;
 use cel::common::types::{CelBool, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload};
@@ -65,11 +65,11 @@ impl PartialEq for AuthorizerContext {
     }
 }
 
-thing!(Asker(AuthorizerContext) = "kubernetes.authorization.Authorizer");
-thing!(PathCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.PathCheck");
-thing!(GroupCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.GroupCheck");
-thing!(ResourceCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.ResourceCheck");
-thing!(Decision(AuthorizationDecision) = "kubernetes.authorization.Decision");
+opaque_type!(AuthorizerValue(AuthorizerContext) = "kubernetes.authorization.Authorizer");
+opaque_type!(PathCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.PathCheck");
+opaque_type!(GroupCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.GroupCheck");
+opaque_type!(ResourceCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.ResourceCheck");
+opaque_type!(Decision(AuthorizationDecision) = "kubernetes.authorization.Decision");
 
 fn requester(authorizer: &Arc<dyn Authorizer>) -> AuthorizerContext {
     AuthorizerContext { authorizer: authorizer.clone(), subject: Subject::Requester }
@@ -77,7 +77,7 @@ fn requester(authorizer: &Arc<dyn Authorizer>) -> AuthorizerContext {
 
 /// The value `authorizer`.
 pub(crate) fn authorizer_value(authorizer: &Arc<dyn Authorizer>) -> BoxedVal {
-    Box::new(Asker(requester(authorizer)))
+    Box::new(AuthorizerValue(requester(authorizer)))
 }
 
 /// The value `authorizer.requestResource`.
@@ -86,20 +86,20 @@ pub(crate) fn resource_check(authorizer: &Arc<dyn Authorizer>, check: AccessChec
 }
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    fn path(authorizer_value: &Asker, path: &CelString<'_>) -> Result<PathCheck, ExecutionError> {
+    fn path(authorizer_value: &AuthorizerValue, path: &CelString<'_>) -> Result<PathCheck, ExecutionError> {
         let path = non_empty("path", path)?;
         Ok(PathCheck((authorizer_value.0.clone(), AccessCheck { path: Some(path), ..AccessCheck::default() })))
     }
 
-    fn group(authorizer_value: &Asker, group: &CelString<'_>) -> GroupCheck {
+    fn group(authorizer_value: &AuthorizerValue, group: &CelString<'_>) -> GroupCheck {
         GroupCheck((authorizer_value.0.clone(), AccessCheck { group: group.inner().into(), ..AccessCheck::default() }))
     }
 
     fn service_account(
-        authorizer_value: &Asker,
+        authorizer_value: &AuthorizerValue,
         namespace: &CelString<'_>,
         name: &CelString<'_>,
-    ) -> Result<Asker, ExecutionError> {
+    ) -> Result<AuthorizerValue, ExecutionError> {
         if !names::dns1123_subdomain(name.inner()).is_empty() {
             return Err(function_error("serviceAccount", "Invalid service account name"));
         }
@@ -107,7 +107,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
             return Err(function_error("serviceAccount", "Invalid service account namespace"));
         }
         let subject = Subject::ServiceAccount { namespace: namespace.inner().into(), name: name.inner().into() };
-        Ok(Asker(AuthorizerContext { subject, ..authorizer_value.0.clone() }))
+        Ok(AuthorizerValue(AuthorizerContext { subject, ..authorizer_value.0.clone() }))
     }
 
     fn resource(group: &GroupCheck, resource: &CelString<'_>) -> Result<ResourceCheck, ExecutionError> {
@@ -115,12 +115,12 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         Ok(ResourceCheck((group.0.0.clone(), AccessCheck { resource, ..group.0.1.clone() })))
     }
 
-    add_member_overload!(env, fn path: (Asker, CelString) -> Result<PathCheck>)?;
-    add_member_overload!(env, fn group: (Asker, CelString) -> GroupCheck)?;
-    add_member_overload!(env, fn service_account: (Asker, CelString, CelString) -> Result<Asker>)?;
+    add_member_overload!(env, fn path: (AuthorizerValue, CelString) -> Result<PathCheck>)?;
+    add_member_overload!(env, fn group: (AuthorizerValue, CelString) -> GroupCheck)?;
+    add_member_overload!(env, fn service_account: (AuthorizerValue, CelString, CelString) -> Result<AuthorizerValue>)?;
     add_member_overload!(env, fn resource: (GroupCheck, CelString) -> Result<ResourceCheck>)?;
-    narrowing(env)?;
-    decisions(env)
+    declare_check_setters(env)?;
+    declare_decisions(env)
 }
 
 fn non_empty(field: &str, value: &CelString<'_>) -> Result<String, ExecutionError> {
@@ -130,7 +130,7 @@ fn non_empty(field: &str, value: &CelString<'_>) -> Result<String, ExecutionErro
     Ok(value.inner().into())
 }
 
-fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
+fn declare_check_setters(env: &mut Env) -> Result<(), DeclarationError> {
     fn modify_check(check: &ResourceCheck, change: impl FnOnce(&mut AccessCheck)) -> ResourceCheck {
         let mut check = check.clone();
         change(&mut check.0.1);
@@ -164,7 +164,7 @@ fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
     add_member_overload!(env, fn label_selector: (ResourceCheck, CelString) -> ResourceCheck)
 }
 
-fn decisions(env: &mut Env) -> Result<(), DeclarationError> {
+fn declare_decisions(env: &mut Env) -> Result<(), DeclarationError> {
     fn decide((context, check): &(AuthorizerContext, AccessCheck), verb: &CelString<'_>) -> Decision {
         let check = AccessCheck { verb: verb.inner().into(), ..check.clone() };
         Decision(context.authorizer.authorize(&context.subject, &check))

@@ -21,20 +21,29 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_member_overload("lastIndexOf", "list.lastIndexOf(dyn)", LIST_TYPE, vec![DYN_TYPE], last_index_of)
 }
 
-fn position<'b, 'v>(args: Vec<CowVal<'b, 'v>>, last: bool) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [list, wanted] = take(args)?;
+#[derive(Clone, Copy)]
+enum Occurrence {
+    First,
+    Last,
+}
+
+fn position<'b, 'v>(args: Vec<CowVal<'b, 'v>>, occurrence: Occurrence) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [list, needle] = take(args)?;
     let items: &CelList<'_> = list.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
-    let is_wanted = |item: &Item<'_>| item.equals(&*wanted);
-    let at = if last { items.inner().iter().rposition(is_wanted) } else { items.inner().iter().position(is_wanted) };
-    Ok(CowVal::owned(CelInt::from(at.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1))))
+    let is_match = |item: &Item<'_>| item.equals(&*needle);
+    let index = match occurrence {
+        Occurrence::First => items.inner().iter().position(is_match),
+        Occurrence::Last => items.inner().iter().rposition(is_match),
+    };
+    Ok(CowVal::owned(CelInt::from(index.and_then(|index| i64::try_from(index).ok()).unwrap_or(-1))))
 }
 
 fn index_of<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    position(args, false)
+    position(args, Occurrence::First)
 }
 
 fn last_index_of<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    position(args, true)
+    position(args, Occurrence::Last)
 }
 
 /// The items of the receiver list.
@@ -78,10 +87,10 @@ fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionErr
     owned(items(&args)?.into_iter().try_fold(Value::Int(0), add)?)
 }
 
-fn extreme(args: &[CowVal<'_, '_>], name: &str, wanted: Ordering) -> Result<Value, ExecutionError> {
+fn extreme(args: &[CowVal<'_, '_>], name: &str, ordering: Ordering) -> Result<Value, ExecutionError> {
     let mut items = items(args)?.into_iter();
     let first = items.next().ok_or_else(|| function_error(name, format!("{name} called on empty list")))?;
-    items.try_fold(first, |best, item| Ok(if compare(&item, &best)? == wanted { item } else { best }))
+    items.try_fold(first, |best, item| Ok(if compare(&item, &best)? == ordering { item } else { best }))
 }
 
 fn min<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {

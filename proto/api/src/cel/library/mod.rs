@@ -45,7 +45,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
 }
 
 /// Declares an opaque CEL type that only library functions construct.
-macro_rules! thing {
+macro_rules! opaque_type {
     ($(#[$about:meta])* $name:ident($inner:ty) = $type:literal) => {
         $(#[$about])*
         #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ macro_rules! thing {
         impl cel::common::value::StaticVal for $name {}
     };
 }
-use thing;
+use opaque_type;
 
 fn function_error(function: &str, message: impl ToString) -> ExecutionError {
     ExecutionError::function_error(function, message)
@@ -95,7 +95,7 @@ fn name_of(kind: &Type) -> String {
 /// # Errors
 /// Fails if the type is unknown.
 pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionError> {
-    fn like<T: StaticVal + Clone>(value: &dyn Val) -> Option<Box<dyn Val>> {
+    fn copy_as<T: StaticVal + Clone>(value: &dyn Val) -> Option<Box<dyn Val>> {
         value.downcast_ref::<T>().map(|value| Box::new(value.clone()) as Box<dyn Val>)
     }
 
@@ -133,26 +133,26 @@ pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionErr
     }
 
     let copiers = [
-        like::<urls::Url>,
-        like::<quantities::Amount>,
-        like::<addresses::Ip>,
-        like::<addresses::Cidr>,
-        like::<semver::Semver>,
-        like::<formats::Format>,
-        like::<authorizer::Decision>,
-        like::<authorizer::Asker>,
-        like::<authorizer::ResourceCheck>,
-        like::<cel::common::types::CelBool>,
-        like::<cel::common::types::CelInt>,
-        like::<cel::common::types::CelUInt>,
-        like::<cel::common::types::CelDouble>,
-        like::<cel::common::types::CelNull>,
-        like::<cel::common::types::CelDuration>,
-        like::<cel::common::types::CelTimestamp>,
-        like::<cel::common::types::CelType>,
+        copy_as::<urls::Url>,
+        copy_as::<quantities::Amount>,
+        copy_as::<addresses::Ip>,
+        copy_as::<addresses::Cidr>,
+        copy_as::<semver::Semver>,
+        copy_as::<formats::Format>,
+        copy_as::<authorizer::Decision>,
+        copy_as::<authorizer::AuthorizerValue>,
+        copy_as::<authorizer::ResourceCheck>,
+        copy_as::<cel::common::types::CelBool>,
+        copy_as::<cel::common::types::CelInt>,
+        copy_as::<cel::common::types::CelUInt>,
+        copy_as::<cel::common::types::CelDouble>,
+        copy_as::<cel::common::types::CelNull>,
+        copy_as::<cel::common::types::CelDuration>,
+        copy_as::<cel::common::types::CelTimestamp>,
+        copy_as::<cel::common::types::CelType>,
     ];
 
     let unknown =
         || function_error("variables", format!("a value of type {} cannot be a variable", name_of(value.get_type())));
-    copiers.iter().find_map(|like| like(value)).ok_or_else(unknown)
+    copiers.iter().find_map(|copy| copy(value)).ok_or_else(unknown)
 }

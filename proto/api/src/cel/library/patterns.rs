@@ -45,8 +45,8 @@ fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Executio
 
 fn find<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [value, pattern_arg, budget] = take(args)?;
-    let found = pattern(&value, &pattern_arg, &budget)?.find_all(string(&value)?, 1).pop().unwrap_or_default();
-    Ok(CowVal::owned(text(found)))
+    let first_match = pattern(&value, &pattern_arg, &budget)?.find_all(string(&value)?, 1).pop().unwrap_or_default();
+    Ok(CowVal::owned(text(first_match)))
 }
 
 fn find_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
@@ -67,8 +67,8 @@ fn collect_matches<'b, 'v>(
     budget: &CowVal<'b, 'v>,
     limit: usize,
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let found = pattern(value, pattern_arg, budget)?.find_all(string(value)?, limit);
-    Ok(CowVal::owned(texts(found)))
+    let matches = pattern(value, pattern_arg, budget)?.find_all(string(value)?, limit);
+    Ok(CowVal::owned(texts(matches)))
 }
 
 /// Returns the compiled pattern and charges for matching it against `value`.
@@ -84,13 +84,13 @@ fn pattern(
     let compiled = match cache.get(source) {
         Some(compiled) => compiled.clone(),
         None => {
-            let read =
-                read(source).map_err(|error| function_error("matches", format!("error parsing regexp: {error}")))?;
+            let compiled =
+                compile(source).map_err(|error| function_error("matches", format!("error parsing regexp: {error}")))?;
             if cache.len() >= CACHE_MAX {
                 cache.clear();
             }
-            cache.insert(source.to_string(), read.clone());
-            read
+            cache.insert(source.to_string(), compiled.clone());
+            compiled
         }
     };
     drop(cache);
@@ -105,7 +105,7 @@ pub(in crate::cel) fn is_pattern(text: &str) -> bool {
     Parsed::new(text).is_ok()
 }
 
-fn read(text: &str) -> Result<Pattern, String> {
+fn compile(text: &str) -> Result<Pattern, String> {
     let parsed = Parsed::new(text)?;
     let size = parsed.size();
     if size > SIZE_MAX {

@@ -1,11 +1,11 @@
 //! CEL quantity library: comparison and arithmetic on values such as `quantity('1.5Gi')`.
 
-use super::{function_error, thing};
+use super::{function_error, opaque_type};
 use cel::common::types::{CelBool, CelDouble, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use skiff_types::quantity::{Format, Quantity};
 
-thing!(Amount(Quantity) = "kubernetes.Quantity");
+opaque_type!(Amount(Quantity) = "kubernetes.Quantity");
 
 /// Converts a JSON quantity to the value that `quantity()` returns.
 pub(in crate::cel) fn amount(value: &skiff_json::Value) -> Option<crate::cel::BoxedVal> {
@@ -38,10 +38,10 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_member_overload!(env, fn compare_to: (Amount, Amount) -> CelInt)?;
     add_member_overload!(env, fn is_greater_than: (Amount, Amount) -> CelBool)?;
     add_member_overload!(env, fn is_less_than: (Amount, Amount) -> CelBool)?;
-    numbers(env)
+    declare_arithmetic(env)
 }
 
-fn numbers(env: &mut Env) -> Result<(), DeclarationError> {
+fn declare_arithmetic(env: &mut Env) -> Result<(), DeclarationError> {
     fn sign(amount: &Amount) -> CelInt {
         CelInt::from(amount.0.sign() as i64)
     }

@@ -1,6 +1,6 @@
 //! CEL semver library, with semver.org ordering: `semver('1.2.3')`.
 
-use super::{function_error, thing};
+use super::{function_error, opaque_type};
 use cel::common::types::{CelBool, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::cmp::Ordering;
@@ -19,7 +19,7 @@ enum Identifier {
     Word(String),
 }
 
-thing!(Semver(Version) = "kubernetes.Semver");
+opaque_type!(Semver(Version) = "kubernetes.Semver");
 
 impl Version {
     fn order(&self, other: &Version) -> Ordering {
@@ -60,7 +60,7 @@ impl Version {
     /// Also accepts a `v` prefix, missing components and leading zeros.
     fn parse_tolerantly(text: &str) -> Result<Version, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
-        let mut parts: Vec<String> = text.splitn(3, '.').map(without_zeros).collect();
+        let mut parts: Vec<String> = text.splitn(3, '.').map(strip_leading_zeros).collect();
         if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
             return Err("short version cannot contain PreRelease/Build meta data".into());
         }
@@ -78,18 +78,20 @@ fn number(text: &str) -> Result<u64, String> {
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!("Version elements must not contain leading zeroes {text:?}"));
     }
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    digits
+    let is_numeric = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    is_numeric
         .then(|| text.parse().ok())
         .flatten()
         .ok_or_else(|| format!("Invalid character(s) found in version number {text:?}"))
 }
 
-fn without_zeros(part: &str) -> String {
+fn strip_leading_zeros(part: &str) -> String {
     let rest = part.trim_start_matches('0');
     let is_number = rest.starts_with(|character: char| character.is_ascii_digit());
-    if part.len() < 2 || is_number {
-        if part.len() < 2 { part.into() } else { rest.into() }
+    if part.len() < 2 {
+        part.into()
+    } else if is_number {
+        rest.into()
     } else {
         format!("0{rest}")
     }
@@ -97,8 +99,8 @@ fn without_zeros(part: &str) -> String {
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn read(text: &CelString<'_>, tolerant: bool) -> Result<Semver, String> {
-        let read = if tolerant { Version::parse_tolerantly(text.inner()) } else { Version::parse(text.inner()) };
-        read.map(Semver)
+        let parsed = if tolerant { Version::parse_tolerantly(text.inner()) } else { Version::parse(text.inner()) };
+        parsed.map(Semver)
     }
 
     fn semver(text: &CelString<'_>) -> Result<Semver, ExecutionError> {
@@ -121,12 +123,12 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn semver_of: (CelString, CelBool) -> Result<Semver>, name = "semver")?;
     add_overload!(env, fn is_semver: (CelString) -> CelBool)?;
     add_overload!(env, fn is_semver_of: (CelString, CelBool) -> CelBool, name = "isSemver")?;
-    members(env)
+    declare_members(env)
 }
 
-fn members(env: &mut Env) -> Result<(), DeclarationError> {
-    fn part(version: &Semver, at: usize) -> CelInt {
-        CelInt::from(i64::try_from(version.0.numbers[at]).unwrap_or(i64::MAX))
+fn declare_members(env: &mut Env) -> Result<(), DeclarationError> {
+    fn part(version: &Semver, index: usize) -> CelInt {
+        CelInt::from(i64::try_from(version.0.numbers[index]).unwrap_or(i64::MAX))
     }
 
     fn major(version: &Semver) -> CelInt {

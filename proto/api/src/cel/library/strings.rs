@@ -14,7 +14,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_member_overload(replace, "@replace", STRING_TYPE, vec![STRING_TYPE, STRING_TYPE, DYN_TYPE], replace_all)?;
     let counted_types = vec![STRING_TYPE, STRING_TYPE, INT_TYPE, DYN_TYPE];
     env.add_member_overload(replace, "@replace_n", STRING_TYPE, counted_types, replace_some)?;
-    env.add_member_overload(join, "@join", LIST_TYPE, vec![DYN_TYPE], join_plainly)?;
+    env.add_member_overload(join, "@join", LIST_TYPE, vec![DYN_TYPE], join_without_separator)?;
     env.add_member_overload(join, "@join_by", LIST_TYPE, vec![STRING_TYPE, DYN_TYPE], join_by)
 }
 
@@ -25,37 +25,37 @@ pub(super) fn string<'a, 'b, 'v>(value: &'a CowVal<'b, 'v>) -> Result<&'a str, E
 
 fn replace_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [text, from, to, budget] = take(args)?;
-    replaced([&text, &from, &to, &budget], -1)
+    replace_metered([&text, &from, &to, &budget], -1)
 }
 
 fn replace_some<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [text, from, to, limit, budget] = take(args)?;
     let limit = limit.downcast_ref::<CelInt>().map_or(-1, |limit| *limit.inner());
-    replaced([&text, &from, &to, &budget], limit)
+    replace_metered([&text, &from, &to, &budget], limit)
 }
 
-fn replaced<'b, 'v>(args: [&CowVal<'b, 'v>; 4], limit: i64) -> Result<CowVal<'b, 'v>, ExecutionError> {
+fn replace_metered<'b, 'v>(args: [&CowVal<'b, 'v>; 4], limit: i64) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [value, from, to, budget] = args;
     let value = string(value)?;
     let from = string(from)?;
     let to = string(to)?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let found = value.matches(from).take(limit).count();
-    charge(&**budget, (found as u64).saturating_mul(to.len() as u64) / 10)?;
+    let match_count = value.matches(from).take(limit).count();
+    charge(&**budget, (match_count as u64).saturating_mul(to.len() as u64) / 10)?;
     Ok(CowVal::owned(text(value.replacen(from, to, limit))))
 }
 
-fn join_plainly<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+fn join_without_separator<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [list, budget] = take(args)?;
-    joined(&list, "", &budget)
+    join_metered(&list, "", &budget)
 }
 
 fn join_by<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [list, separator, budget] = take(args)?;
-    joined(&list, string(&separator)?, &budget)
+    join_metered(&list, string(&separator)?, &budget)
 }
 
-fn joined<'b, 'v>(
+fn join_metered<'b, 'v>(
     list: &CowVal<'b, 'v>,
     separator: &str,
     budget: &CowVal<'b, 'v>,

@@ -1,12 +1,12 @@
 //! Kubernetes' CEL library for parsing URLs.
 
-use super::{function_error, text, texts, thing};
+use super::{function_error, opaque_type, text, texts};
 use cel::common::types::{CelBool, CelMap, CelMapKey, CelString};
 use cel::common::value::Val;
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::collections::HashMap;
 
-thing!(
+opaque_type!(
     /// The components of a URL: scheme, host, port, path, query.
     Url([String; 5]) = "kubernetes.URL"
 );
@@ -73,9 +73,8 @@ pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
     let (scheme, rest) = match text.split_once(':') {
         Some((scheme, rest)) if !text.starts_with('/') => {
             let is_scheme_char = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
-            (scheme.starts_with(|character: char| character.is_ascii_alphabetic())
-                && scheme.chars().all(is_scheme_char))
-            .then_some((scheme, rest))?
+            let starts_with_letter = scheme.starts_with(|character: char| character.is_ascii_alphabetic());
+            (starts_with_letter && scheme.chars().all(is_scheme_char)).then_some((scheme, rest))?
         }
         _ => text.starts_with('/').then_some(("", text))?,
     };

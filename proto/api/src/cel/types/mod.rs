@@ -87,7 +87,9 @@ impl<'s> Type<'s> {
             (Type::List(left), Type::List(right)) | (Type::Optional(left), Type::Optional(right)) => {
                 left.is_compatible(right)
             }
-            (Type::Map(ak, av), Type::Map(bk, bv)) => ak.is_compatible(bk) && av.is_compatible(bv),
+            (Type::Map(left_key, left_value), Type::Map(right_key, right_value)) => {
+                left_key.is_compatible(right_key) && left_value.is_compatible(right_value)
+            }
             (Type::Schema(left), Type::Schema(right)) => left == right || !left.0.is_nominal() || !right.0.is_nominal(),
             (Type::Object(_) | Type::Schema(_), Type::Object(_) | Type::Schema(_)) => true,
             (left, right) => left == right,

@@ -102,23 +102,23 @@ impl Fields for Declared {
 }
 
 fn read(schema: &Value, is_object: bool, depth: usize) -> Option<Declared> {
-    let below = depth.checked_sub(1)?;
+    let child_depth = depth.checked_sub(1)?;
     if meta::bool_at(schema, &["x-kubernetes-int-or-string"]) {
         return Some(Declared::plain(Type::Dyn, text_max(schema), 1));
     }
     match meta::str_at(schema, &["type"]) {
         "array" => {
-            let item = inner(schema.get("items")?, below)?;
+            let item = inner(schema.get("items")?, child_depth)?;
             let size_max = limit(schema, "maxItems").unwrap_or((REQUEST_BYTES - 2) / (item.bytes_min + 1));
             Some(Declared { shape: Shape::List(Box::new(item)), size_max, bytes_min: 2 })
         }
         "object" => match schema.get("additionalProperties").filter(|values| values.is_object()) {
             Some(values) => {
-                let value = inner(values, below)?;
+                let value = inner(values, child_depth)?;
                 let size_max = limit(schema, "maxProperties").unwrap_or((REQUEST_BYTES - 2) / (value.bytes_min + 6));
                 Some(Declared { shape: Shape::Map(Box::new(value)), size_max, bytes_min: 2 })
             }
-            None => Some(object(schema, is_object, below)),
+            None => Some(object(schema, is_object, child_depth)),
         },
         "string" => Some(text(schema)),
         "boolean" => Some(Declared::plain(Type::Bool, 0, 4)),
@@ -133,24 +133,24 @@ fn inner(schema: &Value, depth: usize) -> Option<Declared> {
 }
 
 fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
-    let identity_fields = if is_object && !is_identified(schema) { identity().into() } else { BTreeMap::new() };
+    let identity_fields = if is_object && !declares_identity(schema) { identity().into() } else { BTreeMap::new() };
     let required: Vec<&str> = meta::list_at(schema, &["required"]).iter().filter_map(Value::as_str).collect();
     let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
     let properties = properties.filter(|(name, _)| !identity_fields.contains_key(*name));
     // A field with a default may be omitted.
-    let is_sent = |property: &Value| property.get("default").is_none_or(Value::is_null);
+    let has_no_default = |property: &Value| property.get("default").is_none_or(Value::is_null);
 
     let mut fields = BTreeMap::new();
     let mut bytes_min = 2;
-    let mut add = |name: &str, field: Declared, is_sent: bool| {
-        if is_sent && required.contains(&name) {
+    let mut add = |name: &str, field: Declared, has_no_default: bool| {
+        if has_no_default && required.contains(&name) {
             bytes_min += name.len() as u64 + field.bytes_min + 4;
         }
         fields.extend(escaped(name).map(|identifier| (identifier, field)));
     };
     for (name, property) in properties {
         if let Some(field) = inner(property, depth) {
-            add(name, field, is_sent(property));
+            add(name, field, has_no_default(property));
         }
     }
     for (name, field) in identity_fields {
@@ -169,7 +169,7 @@ fn identity() -> [(String, Declared); 3] {
 }
 
 /// Whether the schema declares all of those fields itself, in which case its limits apply.
-fn is_identified(schema: &Value) -> bool {
+fn declares_identity(schema: &Value) -> bool {
     let is_string = |path: &[&str]| meta::str_at(schema, path) == "string";
     is_string(&["properties", "apiVersion", "type"])
         && is_string(&["properties", "kind", "type"])
@@ -199,7 +199,7 @@ fn text_max(schema: &Value) -> u64 {
 
 /// Reads a schema limit. Negative values become zero.
 fn limit(schema: &Value, key: &str) -> Option<u64> {
-    schema.get(key)?.as_i64().map(|most| u64::try_from(most).unwrap_or(0))
+    schema.get(key)?.as_i64().map(|limit| u64::try_from(limit).unwrap_or(0))
 }
 
 #[cfg(test)]

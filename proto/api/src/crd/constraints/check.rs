@@ -20,8 +20,8 @@ struct Violations {
     lists: Vec<FieldError>,
 }
 
-struct Walk {
-    found: Violations,
+struct Validator {
+    violations: Violations,
     steps: u32,
 }
 
@@ -42,10 +42,10 @@ impl Constraints {
     ///
     /// Source: Kubernetes documentation, "CustomResourceDefinition validation ratcheting".
     pub fn check(&self, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-        let mut walk = Walk { found: Violations::default(), steps: 0 };
-        walk.value(self, object, old, None);
-        let Walk { found, steps } = walk;
-        errors.extend(found.schema.into_iter().chain(found.embedded).chain(found.lists));
+        let mut validator = Validator { violations: Violations::default(), steps: 0 };
+        validator.value(self, object, old, None);
+        let Validator { violations, steps } = validator;
+        errors.extend(violations.schema.into_iter().chain(violations.embedded).chain(violations.lists));
         self.check_rules(object, old, errors);
         if steps >= STEPS_MAX {
             let detail =
@@ -55,13 +55,14 @@ impl Constraints {
     }
 }
 
-impl Walk {
+impl Validator {
     fn value(&mut self, constraints: &Constraints, value: &Value, old: Option<&Value>, location: Location<'_>) {
         self.steps += 1;
-        if self.found.schema.len() > ERRORS_MAX {
+        if self.violations.schema.len() > ERRORS_MAX {
             return;
         }
-        if self.steps >= STEPS_MAX || value.is_null() && constraints.nullable || old == Some(value) {
+        let is_allowed_null = value.is_null() && constraints.nullable;
+        if self.steps >= STEPS_MAX || is_allowed_null || old == Some(value) {
             return;
         }
 
@@ -73,7 +74,7 @@ impl Walk {
             Value::String(text) => self.text(constraints, text, location),
             Value::Number(number) => {
                 if let Some(numbers) = &constraints.numbers {
-                    numbers.check(number, &path(location), &mut self.found.schema);
+                    numbers.check(number, &path(location), &mut self.violations.schema);
                 }
             }
             Value::Array(items) => self.items(constraints, items, old, location),
@@ -81,9 +82,9 @@ impl Walk {
         }
 
         if !constraints.enumeration.is_empty() && !constraints.enumeration.contains(value) {
-            let shown: Vec<String> = constraints.enumeration.iter().map(plain_text).collect();
-            let supported: Vec<&str> = shown.iter().map(String::as_str).collect();
-            self.found.schema.push(FieldError::not_supported(path(location), value.clone(), &supported));
+            let allowed: Vec<String> = constraints.enumeration.iter().map(plain_text).collect();
+            let supported: Vec<&str> = allowed.iter().map(String::as_str).collect();
+            self.violations.schema.push(FieldError::not_supported(path(location), value.clone(), &supported));
         }
         if let Value::Object(members) = value {
             self.members(constraints, members, old, location);
@@ -91,22 +92,22 @@ impl Walk {
     }
 
     fn kind(&mut self, constraints: &Constraints, value: &Value, location: Location<'_>) {
-        let (fits, wanted) = match constraints.kind {
+        let (is_valid, expected_type) = match constraints.kind {
             _ if constraints.int_or_string => (matches!(type_of(value), "integer" | "string"), "integer,string"),
             None => return,
             Some(Type::Number) => (value.is_number(), "number"),
             Some(kind) => (type_of(value) == kind.name(), kind.name()),
         };
-        if !fits {
+        if !is_valid {
             let path = path(location);
             let actual_type = type_of(value);
-            let detail = format!("{path} in body must be of type {wanted}: \"{actual_type}\"");
-            self.found.schema.push(FieldError::type_invalid(path, actual_type, detail));
+            let detail = format!("{path} in body must be of type {expected_type}: \"{actual_type}\"");
+            self.violations.schema.push(FieldError::type_invalid(path, actual_type, detail));
         }
     }
 
     fn text(&mut self, constraints: &Constraints, text: &str, location: Location<'_>) {
-        let errors = &mut self.found.schema;
+        let errors = &mut self.violations.schema;
         let length = || text.chars().count();
 
         if let Some(max) = constraints.size.max
@@ -139,8 +140,8 @@ impl Walk {
     fn items(&mut self, constraints: &Constraints, items: &[Value], old: Option<&Value>, location: Location<'_>) {
         if let Some(inner) = &constraints.items {
             for (index, item) in items.iter().enumerate() {
-                let before = old.and_then(|old| constraints.uniqueness.same(item, old));
-                self.value(inner, item, before, Some(&Trail { parent: location, step: Step::Index(index) }));
+                let old_item = old.and_then(|old| constraints.uniqueness.same(item, old));
+                self.value(inner, item, old_item, Some(&Trail { parent: location, step: Step::Index(index) }));
             }
         }
         self.size(constraints, items.len(), "items", location);
@@ -149,69 +150,74 @@ impl Walk {
         let mut reported = HashSet::new();
         for (index, item) in items.iter().enumerate() {
             let Some(identity) = constraints.uniqueness.identity(item) else { return };
-            if !seen.insert(identity.to_string()) && reported.insert(identity.to_string()) {
-                let here = Trail { parent: location, step: Step::Index(index) };
-                self.found.lists.push(FieldError::duplicate(here.to_string(), identity));
+            let is_duplicate = !seen.insert(identity.to_string());
+            if is_duplicate && reported.insert(identity.to_string()) {
+                let trail = Trail { parent: location, step: Step::Index(index) };
+                self.violations.lists.push(FieldError::duplicate(trail.to_string(), identity));
             }
         }
     }
 
     fn members(&mut self, constraints: &Constraints, members: &Map, old: Option<&Value>, location: Location<'_>) {
-        let before = |key: &str| old.and_then(|old| old.get(key));
+        let old_member = |key: &str| old.and_then(|old| old.get(key));
         self.size(constraints, members.len(), "properties", location);
 
         if let Some(inner) = &constraints.additional {
             for (key, member) in members.iter().filter(|(key, _)| constraints.property(key).is_none()) {
-                self.value(inner, member, before(key), Some(&Trail { parent: location, step: Step::Key(key) }));
+                self.value(inner, member, old_member(key), Some(&Trail { parent: location, step: Step::Key(key) }));
             }
         }
         for (key, inner) in &constraints.properties {
             if let Some(member) = members.get(&**key) {
-                self.value(inner, member, before(key), Some(&Trail { parent: location, step: Step::Key(key) }));
+                self.value(inner, member, old_member(key), Some(&Trail { parent: location, step: Step::Key(key) }));
             }
         }
 
-        let missing = |key: &str| {
-            let here = Trail { parent: location, step: Step::Key(key) };
-            FieldError::required(here.to_string(), "")
+        let required_error = |key: &str| {
+            let trail = Trail { parent: location, step: Step::Key(key) };
+            FieldError::required(trail.to_string(), "")
         };
         let absent = constraints.required.iter().filter(|key| !members.contains_key(&***key));
-        self.found.schema.extend(absent.map(|key| missing(key)));
+        self.violations.schema.extend(absent.map(|key| required_error(key)));
         if constraints.embedded {
             let is_set = |key: &str| members.get(key).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
-            self.found.embedded.extend(["apiVersion", "kind"].into_iter().filter(|key| !is_set(key)).map(missing));
+            self.violations
+                .embedded
+                .extend(["apiVersion", "kind"].into_iter().filter(|key| !is_set(key)).map(required_error));
         }
     }
 
     fn size(&mut self, constraints: &Constraints, size: usize, unit: &str, location: Location<'_>) {
         if let Some(max) = constraints.size.max.filter(|max| size > *max) {
-            self.found.schema.push(FieldError::too_many(path(location), size, max));
+            self.violations.schema.push(FieldError::too_many(path(location), size, max));
         }
         if let Some(min) = constraints.size.min.filter(|min| size < *min) {
             let path = path(location);
             let detail = format!("{path} in body should have at least {min} {unit}");
-            self.found.schema.push(FieldError::invalid(path, size, detail));
+            self.violations.schema.push(FieldError::invalid(path, size, detail));
         }
     }
 
     fn composed(&mut self, constraints: &Composed, value: &Value, location: Location<'_>) {
         let name = path(location);
         if !constraints.any_of.is_empty() {
-            let (valid_count, nearest) = self.alternatives(&constraints.any_of, value, location, true);
+            let (valid_count, closest_errors) = self.alternatives(&constraints.any_of, value, location, true);
             if valid_count == 0 {
-                self.found.schema.push(composition(format!("\"{name}\" must validate at least one schema (anyOf)")));
-                self.found.schema.extend(nearest);
+                self.violations
+                    .schema
+                    .push(composition(format!("\"{name}\" must validate at least one schema (anyOf)")));
+                self.violations.schema.extend(closest_errors);
             }
         }
 
         if !constraints.one_of.is_empty() {
-            let (valid_count, nearest) = self.alternatives(&constraints.one_of, value, location, false);
+            let (valid_count, closest_errors) = self.alternatives(&constraints.one_of, value, location, false);
             if valid_count != 1 {
-                let found =
+                let summary =
                     if valid_count == 0 { "none valid".into() } else { format!("{valid_count} valid alternatives") };
-                let detail = format!("\"{name}\" must validate one and only one schema (oneOf). Found {found}");
-                self.found.schema.push(composition(detail));
-                self.found.schema.extend(nearest.into_iter().filter(|_| valid_count == 0));
+                let detail = format!("\"{name}\" must validate one and only one schema (oneOf). Found {summary}");
+                self.violations.schema.push(composition(detail));
+                self.violations.schema.extend(closest_errors.into_iter().filter(|_| valid_count == 0));
             }
         }
 
@@ -223,12 +229,14 @@ impl Walk {
             .collect();
         if !failed.is_empty() {
             let suffix = if failed.len() == constraints.all_of.len() { ". None validated" } else { "" };
-            self.found.schema.extend(failed.into_iter().flatten());
-            self.found.schema.push(composition(format!("\"{name}\" must validate all the schemas (allOf){suffix}")));
+            self.violations.schema.extend(failed.into_iter().flatten());
+            self.violations
+                .schema
+                .push(composition(format!("\"{name}\" must validate all the schemas (allOf){suffix}")));
         }
 
         if constraints.not.as_ref().is_some_and(|not| self.check_isolated(not, value, location).is_empty()) {
-            self.found.schema.push(composition(format!("\"{name}\" must not validate the schema (not)")));
+            self.violations.schema.push(composition(format!("\"{name}\" must not validate the schema (not)")));
         }
     }
 
@@ -242,7 +250,7 @@ impl Walk {
         stop_at_first: bool,
     ) -> (usize, Vec<FieldError>) {
         let mut valid_count = 0;
-        let mut nearest = None::<Vec<FieldError>>;
+        let mut closest_errors = None::<Vec<FieldError>>;
         for schema in schemas {
             let errors = self.check_isolated(schema, value, location);
             if errors.is_empty() {
@@ -250,18 +258,18 @@ impl Walk {
                 if stop_at_first {
                     break;
                 }
-            } else if nearest.as_ref().is_none_or(|nearest| errors.len() < nearest.len()) {
-                nearest = Some(errors);
+            } else if closest_errors.as_ref().is_none_or(|closest_errors| errors.len() < closest_errors.len()) {
+                closest_errors = Some(errors);
             }
         }
-        (valid_count, nearest.unwrap_or_default())
+        (valid_count, closest_errors.unwrap_or_default())
     }
 
     /// Validates against a subschema and returns its errors without recording them.
     fn check_isolated(&mut self, constraints: &Constraints, value: &Value, location: Location<'_>) -> Vec<FieldError> {
-        let before = std::mem::take(&mut self.found);
+        let outer_violations = std::mem::take(&mut self.violations);
         self.value(constraints, value, None, location);
-        std::mem::replace(&mut self.found, before).schema
+        std::mem::replace(&mut self.violations, outer_violations).schema
     }
 }
 

@@ -149,10 +149,10 @@ fn checksum_13(digits: &[u32]) -> bool {
 }
 
 fn isbn10(text: &str) -> bool {
-    let clean: Vec<char> = text.chars().filter(|character| !matches!(character, ' ' | '-')).collect();
+    let characters: Vec<char> = text.chars().filter(|character| !matches!(character, ' ' | '-')).collect();
     let value =
         |(i, character): (usize, &char)| if i == 9 && *character == 'X' { Some(10) } else { character.to_digit(10) };
-    let values: Option<Vec<u32>> = clean.iter().enumerate().map(value).collect();
+    let values: Option<Vec<u32>> = characters.iter().enumerate().map(value).collect();
     values.is_some_and(|values| {
         values.len() == 10
             && values.iter().zip((1..=10).rev()).map(|(digit, weight)| digit * weight).sum::<u32>() % 11 == 0
@@ -185,32 +185,32 @@ fn is_email(text: &str) -> bool {
 }
 
 fn is_hostname(text: &str) -> bool {
-    let label = |label: &str| {
+    let is_label = |label: &str| {
         !label.is_empty()
             && label.len() <= 63
             && !label.starts_with('-')
             && !label.ends_with('-')
             && label.chars().all(|character| character.is_alphanumeric() || character == '-')
     };
-    text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(label)
+    text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
 }
 
 fn is_mac(text: &str) -> bool {
-    let separated = |separator: char, width: usize| {
+    let has_groups = |separator: char, width: usize| {
         let parts: Vec<&str> = text.split(separator).collect();
         matches!(parts.len() * width, 12 | 16 | 40)
             && parts.iter().all(|part| part.len() == width && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
-    separated(':', 2) || separated('-', 2) || separated('.', 4)
+    has_groups(':', 2) || has_groups('-', 2) || has_groups('.', 4)
 }
 
 /// An absolute URI or an absolute path, as in an HTTP request.
 fn is_uri(text: &str) -> bool {
     let is_clean = !text.is_empty() && !text.chars().any(|character| character.is_control() || character == ' ');
     let has_scheme = text.split_once(':').is_some_and(|(scheme, rest)| {
-        let letters = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
+        let is_scheme_char = |character: char| character.is_ascii_alphanumeric() || "+-.".contains(character);
         scheme.starts_with(|character: char| character.is_ascii_alphabetic())
-            && scheme.chars().all(letters)
+            && scheme.chars().all(is_scheme_char)
             && !rest.is_empty()
     });
     is_clean && (has_scheme || text.starts_with('/'))
@@ -218,12 +218,15 @@ fn is_uri(text: &str) -> bool {
 
 fn is_uuid(text: &str, version: u8) -> bool {
     let hex: String = text.chars().filter(|character| *character != '-').collect();
-    let dashes: Vec<usize> = text.match_indices('-').map(|(at, _)| at).collect();
+    let dashes: Vec<usize> = text.match_indices('-').map(|(index, _)| index).collect();
     let is_well_formed = hex.len() == 32
         && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
         && (dashes.is_empty() || dashes == [8, 13, 18, 23]);
-    let digit = |at: usize| hex.as_bytes().get(at).map(u8::to_ascii_lowercase).unwrap_or_default();
-    is_well_formed && (version == 0 || digit(12) == b'0' + version && (version == 3 || b"89ab".contains(&digit(16))))
+    let digit = |index: usize| hex.as_bytes().get(index).map(u8::to_ascii_lowercase).unwrap_or_default();
+    let has_version = digit(12) == b'0' + version;
+    let has_variant = version == 3 || b"89ab".contains(&digit(16));
+
+    is_well_formed && (version == 0 || has_version && has_variant)
 }
 
 #[cfg(test)]

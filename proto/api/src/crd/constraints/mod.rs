@@ -94,27 +94,33 @@ impl Constraints {
 
     /// Ignores anything nested deeper than `depth`.
     fn read_at(schema: &Value, depth: usize) -> Constraints {
-        let Some(below) = depth.checked_sub(1) else { return Constraints::default() };
-        let part = |key: &str| {
-            schema.get(key).filter(|inner| inner.is_object()).map(|inner| Constraints::read_at(inner, below))
+        let Some(child_depth) = depth.checked_sub(1) else { return Constraints::default() };
+        let subschema = |key: &str| {
+            schema.get(key).filter(|inner| inner.is_object()).map(|inner| Constraints::read_at(inner, child_depth))
         };
-        let parts = |key: &str| list(schema, key).map(|inner| Constraints::read_at(inner, below)).collect::<Vec<_>>();
+        let subschemas =
+            |key: &str| list(schema, key).map(|inner| Constraints::read_at(inner, child_depth)).collect::<Vec<_>>();
         let names = |key: &str| list(schema, key).filter_map(Value::as_str).map(Into::into).collect::<Vec<Box<str>>>();
 
         let kind = Type::named(text(schema, "type"));
         let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
-        let composed =
-            Composed { all_of: parts("allOf"), any_of: parts("anyOf"), one_of: parts("oneOf"), not: part("not") };
+        let composed = Composed {
+            all_of: subschemas("allOf"),
+            any_of: subschemas("anyOf"),
+            one_of: subschemas("oneOf"),
+            not: subschema("not"),
+        };
         let rules = Rule::read_all(schema);
         let properties: Vec<_> =
-            properties.map(|(name, inner)| (name.as_str().into(), Constraints::read_at(inner, below))).collect();
-        let additional = part("additionalProperties").map(Box::new);
-        let items = part("items").map(Box::new);
-        let inner = || properties.iter().map(|(_, inner)| inner).chain(additional.as_deref()).chain(items.as_deref());
+            properties.map(|(name, inner)| (name.as_str().into(), Constraints::read_at(inner, child_depth))).collect();
+        let additional = subschema("additionalProperties").map(Box::new);
+        let items = subschema("items").map(Box::new);
+        let children =
+            || properties.iter().map(|(_, inner)| inner).chain(additional.as_deref()).chain(items.as_deref());
 
         Constraints {
-            has_rules: !rules.is_empty() || inner().any(|inner| inner.has_rules),
-            has_transitions: rules.iter().any(Rule::is_transition) || inner().any(|inner| inner.has_transitions),
+            has_rules: !rules.is_empty() || children().any(|child| child.has_rules),
+            has_transitions: rules.iter().any(Rule::is_transition) || children().any(|child| child.has_transitions),
             rules,
             kind,
             nullable: flag(schema, "nullable"),

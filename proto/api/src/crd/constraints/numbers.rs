@@ -28,42 +28,42 @@ impl Numbers {
             multiple_of: number("multipleOf"),
         };
 
-        let bounds = numbers.minimum.is_some() || numbers.maximum.is_some() || numbers.multiple_of.is_some();
-        (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(numbers)
+        let has_bounds = numbers.minimum.is_some() || numbers.maximum.is_some() || numbers.multiple_of.is_some();
+        (has_bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(numbers)
     }
 
     /// Appends validation errors for `number` at `path`.
     pub fn check(&self, number: &Number, path: &str, errors: &mut Vec<FieldError>) {
-        self.fits(number, "Checked", path, errors);
+        self.check_range(number, "Checked", path, errors);
         let invalid = |requirement: String| {
             FieldError::invalid(path, number.clone(), format!("{path} in body should be {requirement}"))
         };
 
         if let Some(factor) = &self.multiple_of {
-            self.fits(factor, "MultipleOf", path, errors);
+            self.check_range(factor, "MultipleOf", path, errors);
             if !is_multiple(number, factor) {
                 errors.push(invalid(format!("a multiple of {factor}")));
             }
         }
-        if let Some((max, exclusive)) = &self.maximum {
-            self.fits(max, "Maximum boundary", path, errors);
+        if let Some((max, is_exclusive)) = &self.maximum {
+            self.check_range(max, "Maximum boundary", path, errors);
             match compare(number, max) {
-                std::cmp::Ordering::Greater if !exclusive => {
+                std::cmp::Ordering::Greater if !is_exclusive => {
                     errors.push(invalid(format!("less than or equal to {max}")))
                 }
                 std::cmp::Ordering::Less => {}
-                _ if *exclusive => errors.push(invalid(format!("less than {max}"))),
+                _ if *is_exclusive => errors.push(invalid(format!("less than {max}"))),
                 _ => {}
             }
         }
-        if let Some((min, exclusive)) = &self.minimum {
-            self.fits(min, "Minimum boundary", path, errors);
+        if let Some((min, is_exclusive)) = &self.minimum {
+            self.check_range(min, "Minimum boundary", path, errors);
             match compare(number, min) {
-                std::cmp::Ordering::Less if !exclusive => {
+                std::cmp::Ordering::Less if !is_exclusive => {
                     errors.push(invalid(format!("greater than or equal to {min}")))
                 }
                 std::cmp::Ordering::Greater => {}
-                _ if *exclusive => errors.push(invalid(format!("greater than {min}"))),
+                _ if *is_exclusive => errors.push(invalid(format!("greater than {min}"))),
                 _ => {}
             }
         }
@@ -71,10 +71,10 @@ impl Numbers {
 
     /// Checks that a number is in range for the type and format. As upstream, this also applies to the schema's own
     /// bounds.
-    fn fits(&self, number: &Number, subject: &str, path: &str, errors: &mut Vec<FieldError>) {
+    fn check_range(&self, number: &Number, subject: &str, path: &str, errors: &mut Vec<FieldError>) {
         let Some(kind) = self.kind else { return };
         let integer = as_integer(number);
-        let (fits, format) = match (kind, &*self.format) {
+        let (is_in_range, format) = match (kind, &*self.format) {
             (Type::Integer, "int32") => {
                 (integer.is_some_and(|number| i32::try_from(number).is_ok()), "with format int32")
             }
@@ -94,7 +94,7 @@ impl Numbers {
             _ => (true, ""),
         };
 
-        if !fits {
+        if !is_in_range {
             let detail = format!("{subject} value must be of type {} {format} in {path}", kind.name());
             errors.push(FieldError::invalid("<nil>", "", detail));
         }

@@ -15,7 +15,7 @@ use skiff_json::Value;
 use std::sync::OnceLock;
 
 const SELF: &str = "self";
-const OLD: &str = "oldSelf";
+const OLD_SELF: &str = "oldSelf";
 
 /// A rule, compiled on first use.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Rule {
     /// Relative to the rule's location: `.name`.
     field_path: Box<str>,
     /// `oldSelf` is an optional, which is none on create.
-    optional_old: bool,
+    is_old_self_optional: bool,
     programs: OnceLock<Programs>,
 }
 
@@ -54,7 +54,7 @@ impl Rule {
                     _ => FieldErrorKind::Invalid,
                 },
                 field_path: text("fieldPath").unwrap_or_default(),
-                optional_old: super::flag(rule, "optionalOldSelf"),
+                is_old_self_optional: super::flag(rule, "optionalOldSelf"),
                 programs: OnceLock::new(),
             }
         };
@@ -63,13 +63,13 @@ impl Rule {
 
     /// Whether the rule uses `oldSelf`. This is a substring test, and a false positive only causes an extra evaluation.
     pub fn is_transition(&self) -> bool {
-        self.text.contains(OLD)
+        self.text.contains(OLD_SELF)
     }
 
     fn programs(&self) -> &Programs {
         self.programs.get_or_init(|| Programs {
-            rule: Program::compile(&self.text, &[SELF, OLD]),
-            message: self.message_expression.as_ref().and_then(|text| Program::compile(text, &[SELF, OLD]).ok()),
+            rule: Program::compile(&self.text, &[SELF, OLD_SELF]),
+            message: self.message_expression.as_ref().and_then(|text| Program::compile(text, &[SELF, OLD_SELF]).ok()),
         })
     }
 
@@ -78,8 +78,8 @@ impl Rule {
         let programs = self.programs();
         // A rule that does not compile was rejected with its CRD, or predates this server version.
         let program = programs.rule.as_ref().ok()?;
-        if program.mentions(OLD) {
-            scope.set(OLD, self.old(input)?);
+        if program.mentions(OLD_SELF) {
+            scope.set(OLD_SELF, self.old(input)?);
         }
 
         let path = || format!("{}{}", input.path, self.field_path).trim_start_matches('.').to_string();
@@ -116,7 +116,7 @@ impl Rule {
 
     /// The value of `oldSelf`, or `None` if the rule must be skipped.
     fn old(&self, input: &RuleInput<'_>) -> Option<BoxedVal> {
-        match (&input.old, self.optional_old) {
+        match (&input.old, self.is_old_self_optional) {
             (Some(old), false) => Some(old.clone()),
             (old, true) => Some(crate::cel::optional(old.clone())),
             (None, false) => None,
@@ -149,20 +149,20 @@ impl Constraints {
             return;
         }
 
-        let before = OldValue { value: old, is_unchanged: false };
+        let old_value = OldValue { value: old, is_unchanged: false };
         let mut context = RuleContext { scope: Scope::new(UNITS), errors };
-        self.check_rules_at(object, before, None, &mut context);
+        self.check_rules_at(object, old_value, None, &mut context);
     }
 
     fn check_rules_at(
         &self,
         value: &Value,
-        before: OldValue<'_>,
+        old_value: OldValue<'_>,
         location: Option<&Trail<'_>>,
         context: &mut RuleContext<'_>,
     ) {
-        let is_unchanged = before.is_unchanged || before.value == Some(value);
-        let old = before.value;
+        let is_unchanged = old_value.is_unchanged || old_value.value == Some(value);
+        let old = old_value.value;
         let applies = if is_unchanged { self.has_transitions } else { self.has_rules };
         if !applies || value.is_null() {
             return;
@@ -187,19 +187,20 @@ impl Constraints {
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    let before = OldValue { value: old.and_then(|old| self.uniqueness.same(item, old)), is_unchanged };
+                    let old_value =
+                        OldValue { value: old.and_then(|old| self.uniqueness.same(item, old)), is_unchanged };
                     if let Some(inner) = &self.items {
                         let trail = Trail { parent: location, step: Step::Index(index) };
-                        inner.check_rules_at(item, before, Some(&trail), context);
+                        inner.check_rules_at(item, old_value, Some(&trail), context);
                     }
                 }
             }
             Value::Object(members) => {
                 for (key, member) in members {
                     if let Some(inner) = self.property(key).or(self.additional.as_deref()) {
-                        let before = OldValue { value: old.and_then(|old| old.get(key)), is_unchanged };
+                        let old_value = OldValue { value: old.and_then(|old| old.get(key)), is_unchanged };
                         let step = if self.property(key).is_some() { Step::Key(key) } else { Step::Entry(key) };
-                        inner.check_rules_at(member, before, Some(&Trail { parent: location, step }), context);
+                        inner.check_rules_at(member, old_value, Some(&Trail { parent: location, step }), context);
                     }
                 }
             }

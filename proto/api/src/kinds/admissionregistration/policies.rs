@@ -42,8 +42,8 @@ pub(super) fn binding_columns() -> Vec<Column> {
 }
 
 pub(super) fn binding_cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let named = |key: &str| meta::str_at(object, &["spec", "paramRef", key]);
-    let param = match (named("namespace"), named("name")) {
+    let param_ref = |key: &str| meta::str_at(object, &["spec", "paramRef", key]);
+    let param = match (param_ref("namespace"), param_ref("name")) {
         (_, "") => UNSET.to_owned(),
         // Parameters without a namespace are cluster-scoped or in the admitted object's namespace.
         ("", name) => format!("*/{name}"),

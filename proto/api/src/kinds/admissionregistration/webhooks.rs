@@ -5,14 +5,14 @@
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
 
-pub(super) fn defaults(map: &mut Map, reinvocation: bool) {
+pub(super) fn defaults(map: &mut Map, is_mutating: bool) {
     each(map, "webhooks", |webhook| {
         or(webhook, "failurePolicy", "Fail");
         or(webhook, "matchPolicy", "Equivalent");
         or(webhook, "namespaceSelector", empty());
         or(webhook, "objectSelector", empty());
         or(webhook, "timeoutSeconds", 10);
-        if reinvocation {
+        if is_mutating {
             or(webhook, "reinvocationPolicy", "Never");
         }
         with(webhook, "clientConfig", |config| with(config, "service", |service| or(service, "port", 443)));

@@ -7,16 +7,16 @@ use crate::kinds::prelude::*;
 use skiff_types::quantity::Quantity;
 
 pub(super) fn v2() -> Kind {
-    named(Kind::builtin("autoscaling", "v2", "HorizontalPodAutoscaler", V2))
+    with_common_settings(Kind::builtin("autoscaling", "v2", "HorizontalPodAutoscaler", V2))
 }
 
 /// The v1 representation of the same objects.
 pub(super) fn v1() -> Kind {
     let kind = Kind::builtin("autoscaling", "v1", "HorizontalPodAutoscaler", V1);
-    named(kind.stored_as("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers"))
+    with_common_settings(kind.stored_as("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers"))
 }
 
-fn named(kind: Kind) -> Kind {
+fn with_common_settings(kind: Kind) -> Kind {
     kind.short("hpa").categories("all").status()
 }
 
@@ -28,7 +28,7 @@ impl Rules for V2 {
     }
 
     fn defaults(&self, object: &mut Map) {
-        fill(object, "v2");
+        apply_defaults(object, "v2");
     }
 
     fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
@@ -64,7 +64,7 @@ impl Rules for V1 {
     }
 
     fn defaults(&self, object: &mut Map) {
-        fill(object, "v1");
+        apply_defaults(object, "v1");
     }
 
     fn validate(&self, errors: &mut Vec<FieldError>, object: &Value) {
@@ -111,12 +111,12 @@ fn autoscaler(object: &Value, now: Timestamp) -> Vec<Value> {
         meta::str_at(object, &["spec", "scaleTargetRef", "kind"]),
         meta::str_at(object, &["spec", "scaleTargetRef", "name"])
     );
-    let least =
+    let min_replicas =
         meta::i64_at(object, &["spec", "minReplicas"]).map_or(UNSET.to_string(), |replicas| replicas.to_string());
     vec![
         reference.into(),
         metrics(object).into(),
-        least.into(),
+        min_replicas.into(),
         number(object, &["spec", "maxReplicas"]).into(),
         number(object, &["status", "currentReplicas"]).into(),
         age(object, now),
@@ -131,7 +131,7 @@ fn metrics(object: &Value) -> String {
     }
 
     let current = meta::list_at(object, &["status", "currentMetrics"]);
-    let mut shown: Vec<String> = Vec::new();
+    let mut entries: Vec<String> = Vec::new();
     for (i, spec) in specs.iter().enumerate() {
         let (source, name_path): (&str, &[&str]) = match meta::str_at(spec, &["type"]) {
             "Resource" => ("resource", &["resource", "name"]),
@@ -140,7 +140,7 @@ fn metrics(object: &Value) -> String {
             "Object" => ("object", &[]),
             "External" => ("external", &[]),
             _ => {
-                shown.push("<unknown type>".into());
+                entries.push("<unknown type>".into());
                 continue;
             }
         };
@@ -154,8 +154,8 @@ fn metrics(object: &Value) -> String {
                 .map(|percent| format!("{percent}%"))
         };
         let amount = |values: Option<&Value>| {
-            let held = values.and_then(|values| values.get("averageValue").or_else(|| values.get("value")));
-            held.and_then(Quantity::from_value).map(|quantity| quantity.to_string())
+            let value = values.and_then(|values| values.get("averageValue").or_else(|| values.get("value")));
+            value.and_then(Quantity::from_value).map(|quantity| quantity.to_string())
         };
         let is_average = target.get("averageValue").is_some() && matches!(source, "object" | "external");
 
@@ -165,16 +165,16 @@ fn metrics(object: &Value) -> String {
         };
         let current_text = current_text.unwrap_or_else(|| "<unknown>".into());
         let name = if name_path.is_empty() { String::new() } else { format!("{}: ", meta::str_at(spec, name_path)) };
-        shown.push(format!("{name}{current_text}/{target_text}{}", if is_average { " (avg)" } else { "" }));
+        entries.push(format!("{name}{current_text}/{target_text}{}", if is_average { " (avg)" } else { "" }));
     }
 
-    let omitted = shown.len().saturating_sub(2);
-    shown.truncate(2);
-    let text = shown.join(", ");
+    let omitted = entries.len().saturating_sub(2);
+    entries.truncate(2);
+    let text = entries.join(", ");
     if omitted > 0 { format!("{text} + {omitted} more...") } else { text }
 }
 
-fn fill(map: &mut Map, version: &str) {
+fn apply_defaults(map: &mut Map, version: &str) {
     with(map, "spec", |spec| {
         or(spec, "minReplicas", 1);
         if version != "v2" {

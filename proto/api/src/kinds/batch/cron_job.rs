@@ -51,7 +51,7 @@ impl Rules for CronJob {
             Some(Value::Bool(false)) => "False",
             _ => UNSET,
         };
-        let last = match meta::time_at(object, &["status", "lastScheduleTime"]) {
+        let last_schedule = match meta::time_at(object, &["status", "lastScheduleTime"]) {
             Some(_) => since(object, &["status", "lastScheduleTime"], now),
             None => NONE.into(),
         };
@@ -61,7 +61,7 @@ impl Rules for CronJob {
             text_or(object, &["spec", "timeZone"], NONE),
             suspend.into(),
             meta::list_at(object, &["status", "active"]).len().into(),
-            last.into(),
+            last_schedule.into(),
             age(object, now),
             names,
             images,

@@ -14,7 +14,7 @@ impl Rules for Job {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        create(object);
+        generate_selector(object);
     }
 
     fn generation(&self) -> Generation {
@@ -60,8 +60,8 @@ impl Rules for Job {
         let succeeded = number(object, &["status", "succeeded"]);
         let completions =
             match (meta::i64_at(object, &["spec", "completions"]), number(object, &["spec", "parallelism"])) {
-                (Some(wanted), _) => format!("{succeeded}/{wanted}"),
-                (None, many) if many > 1 => format!("{succeeded}/1 of {many}"),
+                (Some(completions), _) => format!("{succeeded}/{completions}"),
+                (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
                 _ => format!("{succeeded}/1"),
             };
         let duration = match (
@@ -109,7 +109,7 @@ impl Rules for Job {
 }
 
 /// Generates a selector from the UID, so that two Jobs never select each other's pods.
-fn create(object: &mut Value) {
+fn generate_selector(object: &mut Value) {
     if meta::bool_at(object, &["spec", "manualSelector"]) {
         return;
     }
@@ -138,11 +138,11 @@ fn create(object: &mut Value) {
         *selector = json!({});
     }
     if let Some(selector) = selector.as_object_mut() {
-        let wanted = selector.entry("matchLabels").or_insert_with(|| json!({}));
-        if let Some(wanted) = wanted.as_object_mut()
-            && !wanted.contains_key("batch.kubernetes.io/controller-uid")
+        let match_labels = selector.entry("matchLabels").or_insert_with(|| json!({}));
+        if let Some(match_labels) = match_labels.as_object_mut()
+            && !match_labels.contains_key("batch.kubernetes.io/controller-uid")
         {
-            wanted.insert("batch.kubernetes.io/controller-uid".into(), uid.clone().into());
+            match_labels.insert("batch.kubernetes.io/controller-uid".into(), uid.clone().into());
         }
     }
 

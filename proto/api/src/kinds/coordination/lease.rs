@@ -41,8 +41,7 @@ impl Rules for Lease {
 }
 
 fn lease(errors: &mut Vec<FieldError>, object: &Value) {
-    let null = Value::Null;
-    let spec = object.get("spec").unwrap_or(&null);
+    let spec = object.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         errors.push(FieldError::invalid(path.child("leaseDurationSeconds"), seconds, "must be greater than 0"));

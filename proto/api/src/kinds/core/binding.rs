@@ -16,8 +16,7 @@ impl Rules for Binding {
 }
 
 fn binding(errors: &mut Vec<FieldError>, object: &Value) {
-    let null = Value::Null;
-    let target = object.get("target").unwrap_or(&null);
+    let target = object.get("target").unwrap_or(&Value::Null);
     let path = Path::new("target");
     let kind = check::text(target, "kind");
     if !matches!(kind, "" | "Node") {

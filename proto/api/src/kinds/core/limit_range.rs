@@ -20,9 +20,9 @@ impl Rules for LimitRange {
                     with(limit, key, defaults::pod::round);
                 }
                 if defaults::text(limit, "type") == "Container" {
-                    fill(limit, "default", "max");
-                    fill(limit, "defaultRequest", "default");
-                    fill(limit, "defaultRequest", "min");
+                    copy_missing_amounts(limit, "default", "max");
+                    copy_missing_amounts(limit, "defaultRequest", "default");
+                    copy_missing_amounts(limit, "defaultRequest", "min");
                 }
             });
         });
@@ -37,7 +37,7 @@ impl Rules for LimitRange {
     }
 }
 
-fn fill(limit: &mut Map, target: &str, source: &str) {
+fn copy_missing_amounts(limit: &mut Map, target: &str, source: &str) {
     let Some(amounts) = limit.get(source).and_then(Value::as_object).cloned() else { return };
     or(limit, target, empty());
     with(limit, target, |target| {

@@ -70,14 +70,14 @@ impl Rules for Namespace {
     }
 
     fn validate_status(&self, errors: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        let (expected, when) =
+        let (expected, condition) =
             if meta::is_being_deleted(new) { ("Terminating", "is not empty") } else { ("Active", "is empty") };
         let phase = meta::str_at(new, &["status", "phase"]);
         if phase != expected {
             errors.push(FieldError::invalid(
                 "status.Phase",
                 phase,
-                format!("may only be '{expected}' if `deletionTimestamp` {when}"),
+                format!("may only be '{expected}' if `deletionTimestamp` {condition}"),
             ));
         }
     }
@@ -101,6 +101,7 @@ fn pod_security_labels(errors: &mut Vec<FieldError>, object: &Value) {
             let detail = "must be one of privileged, baseline, restricted";
             errors.push(FieldError::invalid(path.key(&key), level, detail));
         }
+
         let key = format!("{key}-version");
         if let Some(version) = meta::label(object, &key) {
             let minor = version

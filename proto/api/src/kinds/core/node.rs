@@ -21,13 +21,13 @@ impl Rules for Node {
     fn defaults(&self, map: &mut Map) {
         // `podCIDR` is the first of `podCIDRs`. A client may set either.
         with(map, "spec", |spec| {
-            let single = defaults::text(spec, "podCIDR").to_string();
-            let first =
+            let pod_cidr = defaults::text(spec, "podCIDR").to_string();
+            let first_cidr =
                 spec.get("podCIDRs").and_then(|cidrs| cidrs.get(0)).and_then(Value::as_str).unwrap_or("").to_string();
-            if !single.is_empty() && single != first {
-                spec.insert("podCIDRs".into(), json!([single]));
-            } else if single.is_empty() && !first.is_empty() {
-                spec.insert("podCIDR".into(), first.into());
+            if !pod_cidr.is_empty() && pod_cidr != first_cidr {
+                spec.insert("podCIDRs".into(), json!([pod_cidr]));
+            } else if pod_cidr.is_empty() && !first_cidr.is_empty() {
+                spec.insert("podCIDR".into(), first_cidr.into());
             }
         });
         with(map, "status", |status| {
@@ -102,10 +102,10 @@ impl Rules for Node {
         roles.dedup();
 
         let address = |kind: &str| {
-            let found = meta::list_at(object, &["status", "addresses"])
+            let entry = meta::list_at(object, &["status", "addresses"])
                 .iter()
                 .find(|address| meta::str_at(address, &["type"]) == kind);
-            Value::from(found.map_or(NONE, |address| meta::str_at(address, &["address"])))
+            Value::from(entry.map_or(NONE, |address| meta::str_at(address, &["address"])))
         };
         let info = |key: &str| text_or(object, &["status", "nodeInfo", key], "<unknown>");
         vec![

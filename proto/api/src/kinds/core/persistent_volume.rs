@@ -54,11 +54,10 @@ impl Rules for PersistentVolume {
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let claim = (
-            meta::str_at(object, &["spec", "claimRef", "namespace"]),
-            meta::str_at(object, &["spec", "claimRef", "name"]),
-        );
-        let claim = if claim.1.is_empty() { String::new() } else { format!("{}/{}", claim.0, claim.1) };
+        let namespace = meta::str_at(object, &["spec", "claimRef", "namespace"]);
+        let name = meta::str_at(object, &["spec", "claimRef", "name"]);
+        let claim = if name.is_empty() { String::new() } else { format!("{namespace}/{name}") };
+
         vec![
             size(object, &["spec", "capacity", "storage"]),
             access_modes(object, &["spec", "accessModes"]),

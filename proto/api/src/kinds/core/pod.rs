@@ -132,9 +132,9 @@ impl Rules for Pod {
 
     fn has_same_warnings(&self, new: &Value, old: &Value) -> bool {
         let annotation_warnings = |pod| {
-            let mut found = Vec::new();
-            warnings::annotations(&mut found, pod, "");
-            found
+            let mut messages = Vec::new();
+            warnings::annotations(&mut messages, pod, "");
+            messages
         };
         new["spec"].is_copy_of(&old["spec"]) && annotation_warnings(new) == annotation_warnings(old)
     }

@@ -41,12 +41,12 @@ impl Rules for ResourceQuota {
 
         let mut requests = Vec::new();
         let mut limits = Vec::new();
-        for (name, allowed) in hard {
+        for (name, hard_limit) in hard {
             let used = meta::str_at(object, &["status", "used", name]);
             let cell = format!(
                 "{name}: {}/{}",
                 if used.is_empty() { "0" } else { used },
-                allowed.as_str().unwrap_or_default()
+                hard_limit.as_str().unwrap_or_default()
             );
             if name.starts_with("limits") { limits.push(cell) } else { requests.push(cell) }
         }

@@ -73,7 +73,7 @@ impl Rules for Service {
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let first = meta::list_at(object, &["spec", "clusterIPs"]).first().and_then(Value::as_str);
+        let cluster_ip = meta::list_at(object, &["spec", "clusterIPs"]).first().and_then(Value::as_str);
         let ports = meta::list_at(object, &["spec", "ports"]).iter().map(|port| {
             let number = meta::i64_at(port, &["port"]).unwrap_or(0);
             let protocol = meta::str_at(port, &["protocol"]);
@@ -84,8 +84,8 @@ impl Rules for Service {
         });
         vec![
             text(object, &["spec", "type"]),
-            first.unwrap_or(NONE).into(),
-            external(object).into(),
+            cluster_ip.unwrap_or(NONE).into(),
+            external_addresses(object).into(),
             joined(ports).into(),
             age(object, now),
             labels(object, &["spec", "selector"]),
@@ -102,14 +102,15 @@ impl Rules for Service {
     }
 }
 
-fn external(object: &Value) -> String {
+fn external_addresses(object: &Value) -> String {
     let external_ips =
         || meta::list_at(object, &["spec", "externalIPs"]).iter().filter_map(Value::as_str).map(str::to_string);
     match meta::str_at(object, &["spec", "type"]) {
         "ClusterIP" | "NodePort" => joined(external_ips()),
         "LoadBalancer" => {
-            let balanced = meta::list_at(object, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
-            let mut addresses: Vec<String> = balanced.filter(|address| !address.is_empty()).collect();
+            let load_balancer_addresses =
+                meta::list_at(object, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
+            let mut addresses: Vec<String> = load_balancer_addresses.filter(|address| !address.is_empty()).collect();
             addresses.extend(external_ips());
             if addresses.is_empty() { "<pending>".into() } else { addresses.join(",") }
         }

@@ -40,13 +40,13 @@ impl Rules for Ingress {
             .collect();
         let addresses = meta::list_at(object, &["status", "loadBalancer", "ingress"]).iter().map(balancer);
         let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
-        let tls = !meta::list_at(object, &["spec", "tls"]).is_empty();
+        let has_tls = !meta::list_at(object, &["spec", "tls"]).is_empty();
 
         vec![
             text_or(object, &["spec", "ingressClassName"], NONE),
             first_three(&hosts, "*").into(),
             addresses.join(",").into(),
-            if tls { "80, 443" } else { "80" }.into(),
+            if has_tls { "80, 443" } else { "80" }.into(),
             age(object, now),
         ]
     }

@@ -40,8 +40,8 @@ impl Rules for IpAddress {
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let part = |key: &str| meta::str_at(object, &["spec", "parentRef", key]);
         let group = if part("group").is_empty() { String::new() } else { format!(".{}", part("group")) };
-        let named = [part("namespace"), part("name")].into_iter().filter(|part| !part.is_empty());
-        let parent = std::iter::once(format!("{}{group}", part("resource"))).chain(named.map(String::from));
+        let name_parts = [part("namespace"), part("name")].into_iter().filter(|part| !part.is_empty());
+        let parent = std::iter::once(format!("{}{group}", part("resource"))).chain(name_parts.map(String::from));
         let parent = if part("name").is_empty() { NONE.into() } else { parent.collect::<Vec<_>>().join("/") };
         vec![parent.into(), age(object, now)]
     }

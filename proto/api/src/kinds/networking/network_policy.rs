@@ -15,8 +15,8 @@ impl Rules for NetworkPolicy {
             for direction in ["ingress", "egress"] {
                 each(spec, direction, |rule| each(rule, "ports", |port| or(port, "protocol", "TCP")));
             }
-            let egress = spec.get("egress").and_then(Value::as_array).is_some_and(|rules| !rules.is_empty());
-            or(spec, "policyTypes", if egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) });
+            let has_egress = spec.get("egress").and_then(Value::as_array).is_some_and(|rules| !rules.is_empty());
+            or(spec, "policyTypes", if has_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) });
         });
     }
 

@@ -47,10 +47,10 @@ impl Rules for ResourceClaim {
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_user_metadata(new, old);
 
-        let before = allocated(old);
-        let after = allocated(new);
+        let old_devices = allocated(old);
+        let new_devices = allocated(new);
         let mut devices = meta::list_at(new, &["status", "devices"]).to_vec();
-        devices.retain(|device| !before.contains(&identity(device)) || after.contains(&identity(device)));
+        devices.retain(|device| !old_devices.contains(&identity(device)) || new_devices.contains(&identity(device)));
         strategy::set_member(
             new,
             "status",
@@ -70,5 +70,5 @@ fn state(object: &Value) -> String {
         (is_allocated, "allocated"),
         (is_allocated && !meta::list_at(object, &["status", "reservedFor"]).is_empty(), "reserved"),
     ];
-    states.iter().filter(|(holds, _)| *holds).map(|(_, word)| *word).collect::<Vec<_>>().join(",")
+    states.iter().filter(|(applies, _)| *applies).map(|(_, state)| *state).collect::<Vec<_>>().join(",")
 }
