@@ -20,7 +20,7 @@ pub struct Status {
     pub api_version: String,
     #[serde(default)]
     pub metadata: Map,
-    /// `ValidationFailure` or `Success`.
+    /// `Failure` or `Success`.
     #[serde(default)]
     pub status: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]

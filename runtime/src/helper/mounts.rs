@@ -503,7 +503,7 @@ mod tests {
                 mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
                 let volume = Mount { source: dir.join("source"), read_only: true, ..Mount::default() };
                 let here = fs::File::open("/proc/thread-self/ns/mnt").unwrap().into();
-                let (tree, make) = tree(&volume, &here).unwrap();
+                let (tree, make) = volume_tree(&volume, &here).unwrap();
                 let root = Root::open(&dir.join("root")).unwrap();
                 let target = root.target("/a/m", make).unwrap();
                 fs::rename(dir.join("root/a"), dir.join("root/b")).unwrap();

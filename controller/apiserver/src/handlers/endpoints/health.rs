@@ -80,7 +80,6 @@ pub fn metrics(state: &State) -> String {
 pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, check_name: &str) -> Response {
     let text_response = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
     let all_checks = checks(root);
-    // Only readiness depends on the store's leader.
     let selected_checks: &[&str] = if check_name.is_empty() { all_checks } else { &[check_name] };
     if !check_name.is_empty() && !all_checks.contains(&check_name) {
         return not_found_page();

@@ -220,7 +220,7 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
 
         let last_taken = page.take(&response.kvs, &state.store, &mut items)?;
         if last_taken.is_none() && response.more {
-            range.start = response.kvs.last().map(after).unwrap_or_default().into();
+            range.start = response.kvs.last().map(key_after).unwrap_or_default().into();
             continue;
         }
         let (continue_token, remaining) = match last_taken {
