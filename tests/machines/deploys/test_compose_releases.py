@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from backups.test_backup import replace, use_server
 from deploys.test_compose_lifecycle import service
 from harness.bench import Cluster, wait_until
 from harness.releases import ReleasedProject, Version
@@ -189,8 +190,46 @@ def test_the_last_ten_releases_keep_their_images_also_in_a_backup(bench):
     assert all(release["images"]["web"].partition("@")[2] in stored() for release in history)
     wait_until("older images are deleted", lambda: stored().count("skiff.local/shop/web@") <= 11)
 
+    backup = bench.dir / "backup"
+    key = bench.dir / "key"
+    recipient = cluster["s1"].skiff("backup", "keygen", key).stdout.strip()
+    cluster["s1"].skiff("backup", "create", backup, "--images", "--recipient", recipient)
+    cluster["s1"].power_off()
+
+    new = replace(cluster, cluster["s1"])
+    new.skiff("backup", "restore", backup, "-i", key)
+    new.start("server")
+    use_server(cluster, new)
+    cluster.machines = [new]
+    project.wait_for(Version(build="b14"))
+
     project.elsewhere("rollback", "5")
     project.wait_for(Version(build="b5"))
+
+
+def test_a_paused_deploy_cannot_overwrite_a_newer_one(bench):
+    cluster = Cluster(bench, agents=0)
+    project = ReleasedProject(cluster, "shop")
+    project.deploy(Version())
+
+    project.services["step"] = service("until test -e /tmp/go; do sleep 0.1; done", stop_grace_period="1s")
+    project.services["web"]["depends_on"] = {"step": {"condition": "service_completed_successfully"}}
+    project.edit(Version(variable="older"))
+    older = project.begin("up")
+    try:
+        wait_until("the step runs", lambda: project("exec", "step", "true", check=False).returncode == 0)
+        older.send_signal(signal.SIGSTOP)
+        project("exec", "step", "touch", "/tmp/go", check=False)
+
+        del project.services["web"]["depends_on"]
+        project.services["step"] = service("true", restart="no")
+        assert "waiting for" in project.deploy(Version(variable="newer")).stderr
+    finally:
+        older.send_signal(signal.SIGCONT)
+        output = older.communicate(timeout=120)[1]
+
+    assert older.returncode == 1 and "has taken over" in output, output
+    project.wait_for(Version(variable="newer"))
 
 
 def test_failure_action_and_a_rollback_leave_a_migration_alone(bench):

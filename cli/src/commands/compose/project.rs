@@ -100,7 +100,9 @@ impl ProjectArgs {
     /// Fails if the project in the cluster only has the same name as the one in `origin`.
     pub fn ensure_same_origin(&self, objects: &Objects, survey: &Survey, origin: &Origin) -> anyhow::Result<()> {
         let Some(deployed) = survey.stored.record.origin() else { return Ok(()) };
-        let is_other_project = origin.is_other_project_than(&deployed, deployed.dir.exists());
+        let resolved = deployed.dir.canonicalize().ok();
+        let is_linked = resolved.is_some() && resolved == origin.dir.canonicalize().ok();
+        let is_other_project = !is_linked && origin.is_other_project_than(&deployed, resolved.is_some());
 
         let machine = if deployed.host.is_empty() { String::new() } else { format!(" on {}", deployed.host) };
         let place = format!("{}{machine}", deployed.dir.display());

@@ -107,7 +107,7 @@ impl Outdated {
             objects.apply(copy, false).await?;
         }
         if let Some(attempt) = attempt {
-            releases.finish(objects, attempt, Outcome::Applied).await?;
+            releases.finish(objects, attempt, Outcome::Applied, Some(&[])).await?;
         }
 
         tokio::time::sleep(PROPAGATION).await;

@@ -100,11 +100,13 @@ impl Deployment<'_> {
 
         let result = self.apply_and_wait(rollout).await;
 
-        // A command for some services learns nothing about the others.
-        if let Some(attempt) = attempt.filter(|attempt| !attempt.is_repeated || self.scope.is_whole_project) {
+        if let Some(attempt) = attempt {
             let outcome = self.outcome(rollout, &result);
+            let names: Vec<_> = self.conversion.services.iter().map(|service| service.name.as_str()).collect();
+            let selected = (!self.scope.is_whole_project).then_some(&names[..]);
+
             // Another command may have taken over, and then this one has not succeeded.
-            let recorded = self.releases.finish(self.objects, attempt, outcome).await;
+            let recorded = self.releases.finish(self.objects, attempt, outcome, selected).await;
             match recorded.with_context(|| format!("recording the result of release {}", attempt.number)) {
                 Err(error) if result.is_ok() => return Err(error),
                 Err(error) => eprintln!("warning: {error:#}"),

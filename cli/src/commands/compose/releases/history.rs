@@ -15,6 +15,8 @@ pub enum Outcome {
     Applied,
     Ready,
     Failed,
+    /// It has left some services as a failed release had left them.
+    Partial,
     /// It failed, and the objects before it were restored.
     RolledBack,
 }
@@ -26,6 +28,7 @@ impl std::fmt::Display for Outcome {
             Outcome::Applied => "applied",
             Outcome::Ready => "ready",
             Outcome::Failed => "failed",
+            Outcome::Partial => "partial",
             Outcome::RolledBack => "rolled back",
         })
     }
@@ -95,6 +98,26 @@ impl History {
         self.0.extract_if(..old_count, |release| !protected.contains(&Some(release.number))).collect()
     }
 
+    /// The outcome of the current release, after a command that has deployed only some of its services. The others
+    /// count as they did in earlier releases.
+    pub fn overall_outcome(&self, outcome: Outcome, deployed: &[&str]) -> Outcome {
+        let services = self.current().into_iter().flat_map(|current| &current.services);
+        let others: Vec<_> = services.filter(|(name, _)| !deployed.contains(&name.as_str())).collect();
+        let were_all = |is_good: fn(&Release) -> bool| {
+            others.iter().all(|(name, service)| {
+                let mut versions =
+                    self.0.iter().filter(|release| is_good(release)).filter_map(|release| release.services.get(*name));
+                versions.any(|version| version.settings == service.settings)
+            })
+        };
+
+        match outcome {
+            Outcome::Applied | Outcome::Ready if !were_all(Release::has_succeeded) => Outcome::Partial,
+            Outcome::Ready if !were_all(|release| release.outcome == Outcome::Ready) => Outcome::Applied,
+            _ => outcome,
+        }
+    }
+
     /// Records how a command has ended. One that has only repeated a release cannot undo its success.
     pub fn set_outcome(&mut self, number: u32, outcome: Outcome, is_repeated: bool) {
         let Some(release) = self.0.iter_mut().find(|release| release.number == number) else { return };
@@ -146,6 +169,7 @@ mod tests {
 
             let outcome = match word.chars().last() {
                 Some('!') => Outcome::Failed,
+                Some('-') => Outcome::Applied,
                 Some('?') => Outcome::Unfinished,
                 Some('~') => Outcome::RolledBack,
                 _ => Outcome::Ready,
@@ -189,6 +213,18 @@ mod tests {
 
         assert_eq!(numbers("a b c d e f g h i j k l"), Vec::from_iter(3..=12));
         assert_eq!(numbers("a b c! d! e! f! g! h! i! j! k! l! m!"), Vec::from_iter([2].into_iter().chain(4..=13)));
+    }
+
+    #[test]
+    fn a_command_for_other_services_does_not_fix_a_failed_one() {
+        for (words, deployed, expected) in [
+            ("a b!", "db", Outcome::Partial),
+            ("a b!", "web", Outcome::Ready),
+            ("a b! a?", "db", Outcome::Ready),
+            ("a b-", "db", Outcome::Applied),
+        ] {
+            assert_eq!(history(words).overall_outcome(Outcome::Ready, &[deployed]), expected, "{words} {deployed}");
+        }
     }
 
     #[test]

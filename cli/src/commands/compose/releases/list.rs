@@ -2,7 +2,7 @@
 
 use super::Releases;
 use super::history::{Outcome, Release};
-use crate::commands::compose::objects::{Objects, PARTS, WORKLOADS};
+use crate::commands::compose::objects::{Objects, PARTS, WORKLOADS, if_permitted};
 use crate::commands::compose::ps::{FormatArgs, table};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -65,9 +65,9 @@ impl<'r> Row<'r> {
 }
 
 pub async fn run(objects: &Objects, args: &HistoryArgs) -> anyhow::Result<()> {
-    let kinds = [&WORKLOADS[..], &PARTS].concat();
-    // A deployment records its release first, so the history is read last.
-    let live = objects.list(&kinds).await?;
+    // The role `view` may not read Secrets. A deployment records its release first, so the history is read last.
+    let mut live = objects.list(&WORKLOADS).await?;
+    live.extend(if_permitted(objects.list(&PARTS).await)?.unwrap_or_default());
     let mut releases = Releases::load(objects).await?;
     if let Some((release, _)) = releases.unrecorded(objects, &live).await? {
         releases.history.push(release);

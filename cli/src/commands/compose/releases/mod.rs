@@ -137,7 +137,16 @@ impl Releases {
         Ok(self.add(objects, release, &content).await?.then_some(attempt))
     }
 
-    pub async fn finish(&mut self, objects: &Objects, attempt: Attempt, outcome: Outcome) -> anyhow::Result<()> {
+    /// `selected` has the services that the command has deployed, unless those are all.
+    pub async fn finish(
+        &mut self,
+        objects: &Objects,
+        attempt: Attempt,
+        outcome: Outcome,
+        selected: Option<&[&str]>,
+    ) -> anyhow::Result<()> {
+        let outcome = selected.map_or(outcome, |names| self.history.overall_outcome(outcome, names));
+
         let mut history = self.history.clone();
         history.set_outcome(attempt.number, outcome, attempt.is_repeated);
         if history == self.history {
