@@ -12,8 +12,10 @@ import time
 import pytest
 
 from backups.test_backup import replace, use_server
-from deploys.test_compose_lifecycle import service
-from harness.bench import Cluster, wait_until
+from deploys.test_compose_lifecycle import Project, service
+from harness.bench import GATEWAY, Cluster, wait_until
+from harness.docker_hub import PORT as HUB_PORT
+from harness.docker_hub import docker_hub
 from harness.releases import ReleasedProject, Version
 from harness.tools import require_variable
 
@@ -230,6 +232,34 @@ def test_a_paused_deploy_cannot_overwrite_a_newer_one(bench):
 
     assert older.returncode == 1 and "has taken over" in output, output
     project.wait_for(Version(variable="newer"))
+
+
+def test_a_tag_that_moves_upstream_changes_no_release(bench):
+    cluster = Cluster(bench, agents=1)
+    for machine in cluster.machines:
+        (machine.data_dir / "registries/docker.io").mkdir(parents=True)
+        (machine.data_dir / "registries/docker.io/mirrors").write_text(f"http://{GATEWAY}:{HUB_PORT}")
+    project = Project(cluster, "shop", {"web": service(image="busybox", restart="always", pull_policy="always")})
+
+    def wait_for(version, node):
+        wait_until(f"one pod runs on {node}", lambda: [row["node"] for row in project.rows()] == [node])
+        assert wait_until("it has started", lambda: project.sh("web", "echo $VERSION")) == version
+
+    with docker_hub(bench) as move_tag:
+        move_tag("busybox:latest", Env=["PATH=/bin", "VERSION=1"])
+        cluster.kubectl("cordon", "a1")
+        project("up")
+
+        move_tag("busybox:latest", Env=["PATH=/bin", "VERSION=2"])
+        cluster.kubectl("uncordon", "a1")
+        cluster.kubectl("cordon", "s1")
+        cluster.kubectl("-n", "shop", "delete", "pods", "--all")
+        wait_for("1", "a1")
+
+        project("up")
+        wait_for("2", "a1")
+        project("rollback")
+        wait_for("1", "a1")
 
 
 def test_failure_action_and_a_rollback_leave_a_migration_alone(bench):

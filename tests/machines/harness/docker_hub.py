@@ -37,7 +37,7 @@ def _welcome_page_layer():
     return entry.tobuf() + page.ljust(3 * tarfile.BLOCKSIZE, b"\0")
 
 
-def _image_files(bench, name):
+def _image_files(bench, name, **settings):
     """The media type and content of an image's manifest and blobs, by URL path."""
     repository, tag = name.split(":")
     files = {}
@@ -51,7 +51,7 @@ def _image_files(bench, name):
         layers = [archive.extractfile("layer.tar").read()]
     if repository == "nginx":
         layers.append(_welcome_page_layer())
-    config["config"]["Cmd"] = COMMANDS[name]
+    config["config"] |= {"Cmd": COMMANDS[name], **settings}
     config["rootfs"]["diff_ids"] = [_digest(layer) for layer in layers]
 
     manifest = {
@@ -87,6 +87,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 @contextlib.contextmanager
 def docker_hub(bench):
+    """Yields a function that moves a tag to an image with other settings."""
     with network_of(bench.pid):
         server = http.server.ThreadingHTTPServer((GATEWAY, PORT), _Handler)
     server.files = {"/v2/": ("application/json", b"{}")}
@@ -96,6 +97,6 @@ def docker_hub(bench):
     with server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield
+            yield lambda name, **settings: server.files.update(_image_files(bench, name, **settings))
         finally:
             server.shutdown()
