@@ -6,8 +6,8 @@ use crate::names::{HASH_ANNOTATION, ONE_OFF_LABEL, dns_label, hash};
 use crate::output::{Context, Conversion, Draft, Settings};
 use crate::select::select;
 use crate::{
-    colocation, container, devices, files, network, ports, security, shared_pods, traefik, unsupported, volumes,
-    volumes_from, workload,
+    addresses, colocation, container, devices, files, network, ports, security, service_names, shared_pods, sites,
+    traefik, unsupported, volumes, volumes_from, workload,
 };
 use anyhow::ensure;
 use skiff_json::json;
@@ -24,7 +24,7 @@ pub fn convert(project: &Project, settings: &Settings) -> anyhow::Result<Convers
     }
 
     for object in conversion.services.iter_mut().flat_map(|service| &mut service.objects) {
-        let digest = hash(object.to_string());
+        let digest = hash(addresses::without_implied(object).to_string());
         meta::set_annotation(object, HASH_ANNOTATION, &digest);
     }
     Ok(conversion)
@@ -65,8 +65,10 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
     context.result.defined = services.iter().map(|(name, _)| dns_label(name)).collect();
     context.share(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": settings.namespace}}));
 
+    context.result.named_networks = Some(network::named_networks(&context)?);
+
     let mut drafts = select(&mut context, services)?;
-    network::name_services(&mut context, &mut drafts)?;
+    service_names::convert(&mut context, &mut drafts)?;
     let mut pods: Vec<Draft> = Vec::new();
     for (_, mut draft) in drafts {
         convert_service(&mut context, &mut draft, &pods)?;
@@ -82,6 +84,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
 
     colocation::find_groups(&mut pods);
     for mut draft in pods {
+        addresses::convert(&mut context, &mut draft)?;
         network::open_ports(&mut draft);
         workload::convert(&mut context, &mut draft)?;
         unsupported::report(&mut context, draft.fields)?;
@@ -108,6 +111,7 @@ fn convert_selected(project: &Project, settings: &Settings) -> anyhow::Result<Co
 fn convert_service(context: &mut Context<'_>, draft: &mut Draft, earlier: &[Draft]) -> anyhow::Result<()> {
     container::convert(context, draft)?;
     traefik::convert(context, draft)?;
+    sites::convert(context, draft)?;
     workload::count_pods(context, draft)?;
     security::convert(context, draft)?;
     volumes::convert(context, draft)?;

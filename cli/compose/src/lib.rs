@@ -9,6 +9,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod addresses;
 mod binds;
 mod claims;
 mod code_folders;
@@ -20,6 +21,7 @@ mod devices;
 mod earlier;
 mod fields;
 mod files;
+mod hosts;
 mod kept_files;
 mod load;
 mod merge;
@@ -33,7 +35,9 @@ mod ports;
 mod record;
 mod security;
 mod select;
+mod service_names;
 mod shared_pods;
+mod sites;
 mod tags;
 mod traefik;
 mod unsupported;
@@ -48,11 +52,12 @@ pub use convert::convert;
 pub use load::{Project, Source};
 pub use merge::absolute;
 pub use names::{
-    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, ONE_OFF_LABEL, PROJECT_LABEL,
+    DEPENDS_ON_ANNOTATION, HASH_ANNOTATION, LOOPBACK_ANNOTATION, NETWORK_LABEL, ONE_OFF_LABEL, PROJECT_LABEL,
     RESTARTS_WITH_ANNOTATION, SERVICE_LABEL, api_version, dns_label, hash,
 };
 pub use one_off::OneOff;
 pub use origin::{Origin, repository_id};
-pub use output::{Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
+pub use output::{Acme, Build, Condition, Conversion, HOSTNAME, Image, Service, Settings};
 pub use record::{Place, Record};
+pub use sites::{has_sites, is_site, site_service};
 pub use skiff_folders::is_system_path;

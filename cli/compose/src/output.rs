@@ -49,8 +49,21 @@ pub struct Settings {
     pub nonce: Option<u32>,
     /// When this deployment began.
     pub started_at: Option<SystemTime>,
+    pub acme: Acme,
     /// The addresses of the nodes, including those from which they connect to pods.
     pub node_addresses: BTreeMap<IpAddr, String>,
+}
+
+/// Whether the cluster obtains certificates.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Acme {
+    Configured,
+    Absent,
+    /// The user may not read its settings. These hosts have HTTPS already.
+    Hidden(Vec<String>),
+    /// No cluster was contacted.
+    #[default]
+    Unknown,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +88,8 @@ pub struct Conversion {
     pub bind_sources: Vec<PathBuf>,
     /// The PVCs of volumes with a `name`, which Docker would share between projects.
     pub global_claims: Vec<String>,
+    /// The names of the file's networks that have one, as written. `None` if the objects do not come from a file.
+    pub named_networks: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -166,6 +181,24 @@ pub struct Draft {
     pub host_ip: Option<IpAddr>,
     /// Ingress rules for its pod's NetworkPolicy.
     pub admitted: Vec<Value>,
+    /// Its `ipv4_address` on each network.
+    pub fixed_ips: Vec<String>,
+    pub hosts: HostNames,
+    /// The annotations of its workload, whose change replaces no pod.
+    pub workload_annotations: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// The names for a pod's `/etc/hosts` whose addresses only its node knows.
+#[derive(Default)]
+pub struct HostNames {
+    /// `hostname`, if it has dots.
+    pub dotted_hostname: Option<String>,
+    /// The host name with its domain, if it has one.
+    pub full_name: Option<String>,
+    /// The service's name, `container_name` and aliases.
+    pub aliases: Vec<String>,
+    /// The names with the target `host-gateway`.
+    pub node_names: Vec<String>,
 }
 
 impl Draft {
@@ -173,6 +206,11 @@ impl Draft {
     pub fn annotate(&mut self, key: &str, item: &str) {
         let list = &mut self.metadata["annotations"][key];
         *list = list.as_str().map_or(item.to_owned(), |others| format!("{others},{item}")).into();
+    }
+
+    /// Appends to a comma-separated annotation of the workload.
+    pub fn annotate_workload(&mut self, key: &'static str, item: &str) {
+        self.workload_annotations.entry(key).or_default().push(item.to_owned());
     }
 
     pub fn annotate_container(&mut self, key: &str, value: &str) {

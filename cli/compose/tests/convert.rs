@@ -94,7 +94,7 @@ fn keys_without_effect_are_named() {
     check("deploy: {update_config: {delay: 1s}}", "services.a.deploy.update_config.delay");
     check("command: a && b", "ends at `&`");
     check("working_dir: /$NOPE", "NOPE is not set");
-    check("container_name: a.example", "use a-example");
+    check("container_name: a@b", "use a-b");
 }
 
 #[test]
@@ -283,6 +283,69 @@ fn tags_discard_earlier_values() {
     assert_eq!(container["workingDir"], "/x");
     assert!(conversion.objects().all(|object| object["spec"]["type"].is_null()));
     assert_eq!(conversion.defined, ["a"]);
+}
+
+#[test]
+fn a_site_gets_an_ingress_to_its_port() {
+    for (keys, port) in [
+        ("x-skiff: {host: A.example., port: 81}, expose: [82]", 81),
+        ("x-skiff: {host: [a.example, b.example]}, ports: ['127.0.0.1:9:82', 53/udp]", 82),
+        ("x-skiff: {host: a.example}, expose: [22, 80]", 80),
+        ("x-skiff: {host: a.example}", 80),
+    ] {
+        let conversion = service(keys).unwrap();
+        let rule = &object(&conversion, "Ingress", "a.example")["spec"]["rules"][0];
+        let backend = rule["http"]["paths"][0]["backend"]["service"]["name"].as_str().unwrap();
+
+        assert_eq!(rule["host"], "a.example");
+        assert_eq!(object(&conversion, "Service", backend)["spec"]["ports"][0]["targetPort"], port, "{keys}");
+    }
+}
+
+#[test]
+fn a_site_has_https_if_the_cluster_has_acme_or_on_request() {
+    use skiff_compose::Acme;
+
+    for (acme, https, has_tls, is_ordered) in [
+        (Acme::Configured, "null", true, true),
+        (Acme::Configured, "false", false, false),
+        (Acme::Absent, "null", false, false),
+        (Acme::Absent, "true", true, false),
+        (Acme::Hidden(vec!["a.example".into()]), "null", true, true),
+        (Acme::Hidden(Vec::new()), "null", false, false),
+        (Acme::Unknown, "true", true, true),
+    ] {
+        let text = format!("services: {{a: {{image: i, x-skiff: {{host: a.example, https: {https}}}}}}}");
+        let settings = Settings { acme: acme.clone(), ..Settings::default() };
+        let conversion = with_settings(&[("compose.yaml", text.as_bytes())], settings).unwrap();
+        let ingress = object(&conversion, "Ingress", "a.example");
+
+        assert_eq!(ingress["spec"]["tls"][0]["secretName"] == "a-example-tls", has_tls, "{acme:?} {https}");
+        assert_eq!(ingress["metadata"]["annotations"]["ingress.skiff.dev/acme"] == "true", is_ordered, "{acme:?}");
+    }
+}
+
+#[test]
+fn a_wrong_site_is_rejected_with_the_next_step() {
+    for (keys, expected) in [
+        ("x-skiff: a.example", "x-skiff must be a mapping"),
+        ("x-skiff: {hosts: [a.example]}", "services.a.x-skiff.hosts is unknown; the keys are host"),
+        ("x-skiff: {port: 80}", "x-skiff.host is missing"),
+        ("x-skiff: {host: 'www.${UNSET}'}", "is a variable unset?"),
+        ("x-skiff: {host: 'https://a.example'}", "leave out the scheme"),
+        ("x-skiff: {host: '*.example'}", "without a wildcard"),
+        ("x-skiff: {host: 192.0.2.1}", "use `ports`"),
+        ("x-skiff: {host: 'a.example, b.example'}", "as a list"),
+        ("x-skiff: {host: my_shop.example}", "use letters"),
+        ("x-skiff: {host: a.example, port: 0}", "is not a port"),
+        ("x-skiff: {host: a.example, https: maybe}", "is not true or false"),
+        ("x-skiff: {host: a.example}, expose: [22, 3000]", "one of 22, 3000"),
+        ("x-skiff: {host: a.example}, network_mode: none", "has no network"),
+        ("x-skiff: {host: a.example}}, b: {image: i, x-skiff: {host: [A.example]}", "both have the host a.example"),
+    ] {
+        let error = service(keys).unwrap_err();
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
 }
 
 #[test]
@@ -535,5 +598,62 @@ fn replicas_return_from_zero_with_their_own_volumes() {
             Settings { scale: [("a".into(), count)].into(), deployed: workloads(&last), ..after(&last, None) };
         last = with_settings(&files, settings).unwrap();
         assert!(pod(&last, "a")["volumes"][0]["ephemeral"].is_object(), "{count}: {last:?}");
+    }
+}
+
+#[test]
+fn each_replica_has_an_address_unless_names_resolve_to_pods() {
+    for (keys, expected) in [
+        ("", "a--address"),
+        ("scale: 2", "a--address,a--address-2"),
+        ("scale: 0", "a--address"),
+        ("scale: 17", ""),
+        ("deploy: {mode: global}", ""),
+        ("deploy: {endpoint_mode: dnsrr}", ""),
+        ("network_mode: host", ""),
+    ] {
+        let conversion = service(keys).unwrap();
+        let name = object(&conversion, "Service", "a");
+        assert_eq!(name["metadata"]["annotations"]["skiff.dev/addresses"], expected, "{keys}");
+
+        let addresses = conversion.objects().filter(|object| skiff_compose::addresses::is_implied(object));
+        assert_eq!(addresses.count(), expected.split_terminator(',').count(), "{keys}");
+    }
+}
+
+#[test]
+fn a_rollback_to_a_release_without_addresses_keeps_them() {
+    let present: Vec<_> = service("container_name: b").unwrap().objects().cloned().collect();
+    let names = || present.iter().filter(|object| object["spec"]["clusterIP"] == "None").cloned();
+
+    let mut earlier: Vec<_> = names().collect();
+    for name in &mut earlier {
+        name["metadata"]["annotations"] = json!({});
+    }
+    skiff_compose::addresses::keep_in(&mut earlier, &present);
+
+    assert_eq!(Vec::from_iter(earlier.iter().map(skiff_types::meta::name)), ["a--address", "a", "b"]);
+    assert_eq!(earlier[2]["metadata"]["annotations"]["skiff.dev/addresses"], "a--address");
+
+    let with_pod_addresses: Vec<_> = service("deploy: {endpoint_mode: dnsrr}").unwrap().objects().cloned().collect();
+    let mut restored = with_pod_addresses.clone();
+    skiff_compose::addresses::keep_in(&mut restored, &present);
+    assert_eq!(restored, with_pod_addresses);
+}
+
+#[test]
+fn host_names_reach_the_pod() {
+    for (keys, hostname, names) in [
+        ("", None, None),
+        ("hostname: mail.example.org", Some("mail.example.org"), Some("mail.example.org,mail,a")),
+        ("hostname: mail, domainname: example.org", None, Some("mail.example.org,mail,a")),
+        ("container_name: live-dev.base_live", None, Some("a,live-dev.base_live")),
+    ] {
+        let conversion = service(keys).unwrap();
+        let template = &object(&conversion, "Deployment", "a")["spec"]["template"];
+
+        assert_eq!(template["spec"]["hostnameOverride"].as_str(), hostname, "{keys}");
+        assert_eq!(template["metadata"]["annotations"]["skiff.dev/pod-names"].as_str(), names, "{keys}");
+        assert!(conversion.warnings.is_empty(), "{keys}: {:?}", conversion.warnings);
     }
 }

@@ -38,6 +38,10 @@ use crate::routing::ingresses::CHALLENGES;
 use crate::routing::site::{RouteRule, Site};
 use crate::routing::table::{BackendProtocol, Table};
 
+/// The start of the proxy's own 404 response. `skiff compose up` tells it from an application's by this, also on nodes
+/// of earlier releases.
+pub const NO_RULE: &str = "there is no rule for";
+
 /// State shared by all requests.
 pub struct Proxy {
     pub table: watch::Receiver<Arc<Table>>,
@@ -445,7 +449,7 @@ impl Proxy {
 }
 
 fn no_rule(requested: &RequestTarget) -> LocalReply {
-    LocalReply::new(StatusCode::NOT_FOUND, format!("there is no rule for {}{}", requested.host, requested.path.path()))
+    LocalReply::new(StatusCode::NOT_FOUND, format!("{NO_RULE} {}{}", requested.host, requested.path.path()))
 }
 
 fn site_for<'t>(table: &'t Table, origin: &ClientInfo, requested: &RequestTarget) -> Result<&'t Site, LocalReply> {

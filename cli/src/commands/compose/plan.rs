@@ -4,11 +4,11 @@ use super::claims::{LiveClaim, Verdict, WantedClaim, is_namesake};
 use super::objects::{
     CLAIM, Objects, REQUESTS_MAX, claims_of, describe, if_permitted, is_one_off, is_workload, kind, service, template,
 };
-use super::ports;
 use super::stale::{Fate, LiveObject, Scope};
 use super::survey::Survey;
 use super::update::{self, Comparison};
 use super::writers::{Conflict, Rival, Writer};
+use super::{ports, sites};
 use crate::commands::shared::Denial;
 use crate::commands::shared::whatif::WhatIf;
 use anyhow::{Context as _, ensure};
@@ -55,8 +55,11 @@ impl Plan {
         let mut plan = Plan::default();
         let wanted: Vec<_> = conversion.objects().filter(|object| kind(object) != "Namespace").collect();
         let checks = stream::iter(&wanted).map(|object| differs(objects, survey, object)).buffered(REQUESTS_MAX);
-        let (results, taken_ports) =
-            tokio::join!(checks.collect::<Vec<_>>(), ports::conflicts(objects, survey, conversion));
+        let (results, taken_ports, taken_hosts) = tokio::join!(
+            checks.collect::<Vec<_>>(),
+            ports::conflicts(objects, survey, conversion),
+            sites::conflicts(objects, survey, conversion)
+        );
         for (object, result) in wanted.iter().zip(results) {
             match result {
                 Ok(true) => plan.changed.push(describe(object)),
@@ -65,6 +68,7 @@ impl Plan {
             }
         }
         plan.problems.extend(taken_ports?);
+        plan.problems.extend(taken_hosts?);
 
         let orphans = plan.find_stale(survey, conversion, scope);
         let workloads: Vec<_> =

@@ -9,6 +9,7 @@ use serde::Serialize;
 use skiff_compose::dns_label;
 use skiff_daemon::escape::Escape as _;
 use skiff_json::{Value, json};
+use skiff_reconcile::sites::with_port;
 use skiff_types::meta;
 use std::collections::BTreeSet;
 
@@ -81,8 +82,33 @@ struct Row {
     sites: Vec<String>,
 }
 
+pub struct PublishedPort {
+    /// `IP:PORT`.
+    pub address: String,
+    /// The port in the container.
+    pub target: u64,
+    pub protocol: String,
+}
+
+impl PublishedPort {
+    /// `entry` is a port of a Service or of a container.
+    fn new(ip: &str, number: &Value, target: &Value, entry: &Value) -> Option<PublishedPort> {
+        Some(PublishedPort {
+            address: with_port(ip, number.as_u64()?.try_into().ok()?),
+            target: target.as_u64()?,
+            protocol: entry["protocol"].as_str()?.to_lowercase(),
+        })
+    }
+}
+
+impl std::fmt::Display for PublishedPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}->{}/{}", self.address, self.target, self.protocol)
+    }
+}
+
 /// Where a Service's ports are reachable. Until it has an address, its node ports on `host` serve instead.
-fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<String> {
+fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<PublishedPort> {
     let balancers = published["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
     let balancers: Vec<_> = balancers.filter_map(|balancer| balancer["ip"].as_str()).collect();
     let preferred = [virtual_ip, Some(host)].into_iter().flatten().find(|ip| balancers.contains(ip));
@@ -95,31 +121,29 @@ fn addresses(published: &Value, host: &str, virtual_ip: Option<&str>) -> Vec<Str
     let address = address.or(published["spec"]["externalIPs"][0].as_str()).or(loopback);
     let describe = |port: &Value| {
         let (ip, number) = address.map_or((host, &port["nodePort"]), |address| (address, &port["port"]));
-        let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-        Some(format!("{ip}:{}->{}/{}", number.as_u64()?, port["targetPort"], port["protocol"].as_str()?.to_lowercase()))
+        PublishedPort::new(ip, number, &port["targetPort"], port)
     };
     published["spec"]["ports"].as_array().into_iter().flatten().filter_map(describe).collect()
+}
+
+/// The ports of a container, given the project's Services.
+pub fn published_ports(container: &Container, services: &[Value], virtual_ip: Option<&str>) -> Vec<PublishedPort> {
+    let pod = &container.pod;
+    let own_services = services.iter().filter(|object| service(object) == container.service);
+    let of_services =
+        own_services.filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?, virtual_ip)));
+
+    let specs = containers::specs(pod).filter(|spec| spec["name"] == container.service.as_str());
+    let host_ports = specs.flat_map(|spec| meta::list_at(spec, &["ports"])).filter_map(|port| {
+        PublishedPort::new(meta::str_at(port, &["hostIP"]), &port["hostPort"], &port["containerPort"], port)
+    });
+    of_services.flatten().chain(host_ports).collect()
 }
 
 impl Row {
     fn of(container: &Container, published: &[Value], virtual_ip: Option<&str>) -> Row {
         let pod = &container.pod;
-        let own_services = published.iter().filter(|object| service(object) == container.service);
-        let mut ports: Vec<_> = own_services
-            .filter_map(|object| Some(addresses(object, pod["status"]["hostIP"].as_str()?, virtual_ip)))
-            .flatten()
-            .collect();
-
-        let specs = containers::specs(pod).filter(|spec| spec["name"] == container.service.as_str());
-        for port in specs.flat_map(|spec| meta::list_at(spec, &["ports"])) {
-            let protocol = meta::str_at(port, &["protocol"]).to_lowercase();
-            ports.push(format!(
-                "{}:{}->{}/{protocol}",
-                meta::str_at(port, &["hostIP"]),
-                port["hostPort"],
-                port["containerPort"]
-            ));
-        }
+        let ports = published_ports(container, published, virtual_ip).iter().map(PublishedPort::to_string).collect();
 
         Row {
             name: meta::name(pod).into(),
@@ -149,6 +173,10 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
     if args.all || !args.status.is_empty() {
         for workload in objects.list(&WORKLOADS).await?.iter().filter(|workload| is_stopped(workload)) {
             for Container { service, .. } in containers::of_pod(template(workload)) {
+                // A Job keeps a pod that has ended.
+                if rows.iter().any(|row| row.service == service && matches!(row.status, State::Exited(_))) {
+                    continue;
+                }
                 rows.push(Row { name: meta::name(workload).into(), service, status: State::Stopped, ..Row::default() });
             }
         }
@@ -173,6 +201,15 @@ pub async fn run(objects: &Objects, args: &PsArgs) -> anyhow::Result<()> {
     args.output.print(&rows, rows.iter().map(|row| &row.name), text)
 }
 
+/// The end of a deployment: the pods, and then the lines about its sites.
+pub async fn summarize(objects: &Objects, sites: &[String]) -> anyhow::Result<()> {
+    run(objects, &PsArgs::default()).await?;
+    if sites.is_empty() {
+        return Ok(());
+    }
+    print_text(&format!("\n{}\n", sites.join("\n")))
+}
+
 pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     Table::new(header).rows(rows.map(|row| row.map(|cell| cell.one_line()))).trimmed().text()
 }
@@ -191,7 +228,8 @@ mod tests {
         for (virtual_ip, ip) in
             [(Some("192.0.2.9"), "192.0.2.9"), (Some("192.0.2.8"), "192.0.2.1"), (None, "192.0.2.1")]
         {
-            assert_eq!(addresses(&published, "192.0.2.1", virtual_ip), [format!("{ip}:81->80/tcp")]);
+            let found = addresses(&published, "192.0.2.1", virtual_ip);
+            assert_eq!(Vec::from_iter(found.iter().map(PublishedPort::to_string)), [format!("{ip}:81->80/tcp")]);
         }
     }
 }

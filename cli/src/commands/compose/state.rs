@@ -60,13 +60,17 @@ pub fn goal(objects: &Objects, workload: &Value, wanted: Condition) -> (Target, 
 
 impl WaitArgs {
     pub fn poller(self) -> Poller {
-        Poller::new(POLL_INTERVAL, Duration::from_secs(self.wait_timeout))
+        Poller::new(POLL_INTERVAL, self.timeout())
+    }
+
+    pub fn timeout(self) -> Duration {
+        Duration::from_secs(self.wait_timeout)
     }
 
     /// Takes the project's lock for a command. Returns false if its namespace does not exist.
     pub async fn lock(self, objects: &Objects, command: &str) -> anyhow::Result<bool> {
         let holder = format!("`skiff compose {command}` of {} (process {})", author::login(), std::process::id());
-        objects.lock(holder, Duration::from_secs(self.wait_timeout)).await
+        objects.lock(holder, self.timeout()).await
     }
 
     pub fn waiter(self, objects: &Objects, settle_time: Duration) -> Waiter<'_> {
@@ -74,7 +78,7 @@ impl WaitArgs {
             api: &objects.api,
             selector: format!("{PROJECT_LABEL}={}", objects.project),
             name_label: Some(SERVICE_LABEL),
-            timeout: Duration::from_secs(self.wait_timeout),
+            timeout: self.timeout(),
             settle_time,
             is_quiet: self.progress.quiet,
         }

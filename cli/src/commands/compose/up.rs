@@ -6,7 +6,7 @@ use super::objects::Objects;
 use super::project::{ConvertArgs, ProjectArgs};
 use super::{ports, previous_nodes, ps};
 use anyhow::ensure;
-use skiff_compose::dns_label;
+use skiff_compose::{dns_label, is_site};
 use std::process::ExitCode;
 
 /// Create or update the project's services, and wait until they are ready
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 pub struct UpArgs {
     #[command(flatten)]
     convert: ConvertArgs,
-    /// Return once the containers have started, ready or not
+    /// Return once the containers have started, ready or not, unless a service has a site
     #[arg(short, long)]
     detach: bool,
     /// Wait for all services, even with --detach
@@ -47,7 +47,8 @@ impl UpArgs {
             );
         }
 
-        if self.attach.is_set() || (self.detach && !self.wait) { Rollout::UntilStarted } else { Rollout::UntilReady }
+        let waits = !self.detach || self.wait || deployment.conversion.objects().any(is_site);
+        if self.attach.is_set() || !waits { Rollout::UntilStarted } else { Rollout::UntilReady }
     }
 }
 
@@ -61,7 +62,7 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: UpArgs) -> anyh
     let workloads: Vec<_> = deployment.workloads().cloned().collect();
     let rollout = args.rollout(&deployment);
     let content = deployment.content();
-    deployment.roll_out(content, rollout).await?;
+    let sites = deployment.roll_out(content, rollout).await?;
     previous_nodes::clear(objects).await?;
     objects.unlock().await;
 
@@ -71,6 +72,6 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: UpArgs) -> anyh
 
     ports::warn_of_taken_ports(objects).await?;
     super::sites::warn_of_conflicts(objects).await?;
-    ps::run(objects, &ps::PsArgs::default()).await?;
+    ps::summarize(objects, &sites).await?;
     Ok(ExitCode::SUCCESS)
 }

@@ -4,7 +4,7 @@ use super::{Deployment, Rollout};
 use crate::commands::compose::objects::{REQUESTS_MAX, is_stopped, is_workload, service, template};
 use crate::commands::compose::update::{self, Preparation};
 use crate::commands::compose::writers::Writer;
-use crate::commands::compose::{earlier, lifecycle, ports, previous_nodes, state};
+use crate::commands::compose::{earlier, joins, lifecycle, ports, previous_nodes, state};
 use crate::commands::shared::deploy::{Journal, SETTLE_TIME};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skiff_compose::{Condition, Service};
@@ -36,7 +36,7 @@ impl Deployment<'_> {
     }
 
     /// The project's record is not restored, because the volumes that it describes stay.
-    pub(super) async fn apply_atomically(&self) -> anyhow::Result<()> {
+    pub(super) async fn apply_atomically(&self) -> anyhow::Result<Vec<String>> {
         let objects = self.objects;
         let mut journal = Journal::default();
         let is_written =
@@ -50,9 +50,11 @@ impl Deployment<'_> {
             journal.record(state::target(objects, object), before, true);
         }
 
+        let mut sites = Vec::new();
         let deploy = async {
             self.apply(Rollout::Atomic).await?;
-            self.wait_for_all(Condition::Healthy, SETTLE_TIME).await
+            sites = self.wait_until_served(SETTLE_TIME).await?;
+            Ok(())
         };
         let result =
             journal.guard(&self.waiting.waiter(objects, Duration::ZERO), deploy, self.halt_new_writers()).await;
@@ -63,7 +65,7 @@ impl Deployment<'_> {
         {
             eprintln!("warning: the previous ports on localhost are not restored: {error:#}");
         }
-        result
+        result.map(|()| sites)
     }
 
     /// Stops the services that have taken over the data of another one, which is about to return.
@@ -107,6 +109,11 @@ impl Deployment<'_> {
         lifecycle::halt(objects, &stopping, self.changes.timeout, self.waiting).await?;
         self.waiting.remove(objects, &workloads).await?;
         self.waiting.remove(objects, &parts).await?;
+
+        // Anyone who may edit the namespace can change a stored release, so only a file joins other projects.
+        if let Some(networks) = &self.conversion.named_networks {
+            joins::sync(objects, networks).await?;
+        }
 
         for object in self.parked.iter().flat_map(|service| &service.objects) {
             self.replace(object, self.survey.find(object)).await?;

@@ -7,6 +7,7 @@ mod prepare;
 use super::objects::{Objects, service, template};
 use super::plan::Plan;
 use super::releases::{Cause, Outcome, Releases, snapshot};
+use super::sites;
 use super::stale::Scope;
 use super::state::WaitArgs;
 use super::survey::Survey;
@@ -82,8 +83,9 @@ impl Deployment<'_> {
         })
     }
 
-    /// Records `content` as a release, applies the change, and records how that has ended.
-    pub async fn roll_out(mut self, content: Vec<Value>, rollout: Rollout) -> anyhow::Result<()> {
+    /// Records `content` as a release, applies the change, and records how that has ended. Returns a line for each
+    /// site that has served a request.
+    pub async fn roll_out(mut self, content: Vec<Value>, rollout: Rollout) -> anyhow::Result<Vec<String>> {
         if let Some(service) = self.service_that_moves_data().filter(|_| rollout == Rollout::Atomic) {
             bail!(
                 "the data of {} must move from its container to a volume, which cannot be rolled back; run `skiff compose \
@@ -114,32 +116,46 @@ impl Deployment<'_> {
             }
         }
 
-        result?;
-        self.delete_old_copies().await
+        let sites = result?;
+        self.delete_old_copies().await?;
+        Ok(sites)
     }
 
-    async fn apply_and_wait(&self, rollout: Rollout) -> anyhow::Result<()> {
+    async fn apply_and_wait(&self, rollout: Rollout) -> anyhow::Result<Vec<String>> {
         if rollout == Rollout::Atomic {
             return self.apply_atomically().await;
         }
 
         self.apply(rollout).await?;
         match rollout {
-            Rollout::NoWait => Ok(()),
-            Rollout::UntilStarted => self.wait_for_all(Condition::Started, Duration::ZERO).await,
-            Rollout::UntilReady => self.wait_for_all(Condition::Healthy, BRIEF_SETTLE_TIME).await,
-            Rollout::Atomic | Rollout::Restore => self.wait_for_all(Condition::Healthy, SETTLE_TIME).await,
+            Rollout::NoWait => Ok(Vec::new()),
+            Rollout::UntilStarted => self.wait_for_all(Condition::Started, Duration::ZERO).await.map(|()| Vec::new()),
+            Rollout::UntilReady => self.wait_until_served(BRIEF_SETTLE_TIME).await,
+            Rollout::Atomic | Rollout::Restore => self.wait_until_served(SETTLE_TIME).await,
         }
     }
 
-    fn outcome(&self, rollout: Rollout, result: &anyhow::Result<()>) -> Outcome {
+    /// Waits until the services are ready, and then for their sites.
+    async fn wait_until_served(&self, settle_time: Duration) -> anyhow::Result<Vec<String>> {
+        // Until the nodes have a changed route, its previous version would serve the request.
+        let is_changed = |route: &Value| self.plan.changes(route) && self.survey.find(route).is_some();
+        let settle_time = if sites::routes(&self.conversion).any(is_changed) { SETTLE_TIME } else { settle_time };
+
+        self.wait_for_all(Condition::Healthy, settle_time).await?;
+        if self.changes.no_start {
+            return Ok(Vec::new());
+        }
+        sites::until_served(self.objects, &self.conversion, self.waiting).await
+    }
+
+    fn outcome(&self, rollout: Rollout, result: &anyhow::Result<Vec<String>>) -> Outcome {
         match result {
             Err(error) if error.is::<RolledBack>() => Outcome::RolledBack,
             Err(_) => Outcome::Failed,
-            Ok(()) if self.changes.no_start || matches!(rollout, Rollout::NoWait | Rollout::UntilStarted) => {
+            Ok(_) if self.changes.no_start || matches!(rollout, Rollout::NoWait | Rollout::UntilStarted) => {
                 Outcome::Applied
             }
-            Ok(()) => Outcome::Ready,
+            Ok(_) => Outcome::Ready,
         }
     }
 

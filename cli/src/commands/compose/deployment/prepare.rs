@@ -7,7 +7,7 @@ use crate::commands::compose::project::{ConvertArgs, ProjectArgs};
 use crate::commands::compose::releases::{Cause, Releases};
 use crate::commands::compose::stale::Scope;
 use crate::commands::compose::survey::Survey;
-use crate::commands::compose::{author, earlier, fill, lifecycle};
+use crate::commands::compose::{author, earlier, fill, lifecycle, sites};
 use anyhow::{Context as _, ensure};
 use skiff_compose::{Conversion, OneOff, Project, Service, Settings, copies, dns_label, pins};
 use skiff_daemon::escape::Escape as _;
@@ -105,6 +105,7 @@ impl<'a> Deployment<'a> {
         let releases = Releases::load_and_adopt(objects, &survey.live).await?;
         releases.complete(&mut settings.record);
         settings.record.origin = Some(origin);
+        settings.acme = sites::acme(objects, &project, &survey.live).await?;
 
         // The first conversion names the images, whose settings the second one needs.
         let progress = common.waiting.progress;
@@ -116,6 +117,9 @@ impl<'a> Deployment<'a> {
         let mut conversion = convert(&project, &settings, common)?;
         for warning in &conversion.warnings {
             eprintln!("warning: {}", warning.one_line());
+        }
+        if one_off.is_none() {
+            survey.warn_of_earlier_nodes();
         }
         if settings.services.is_empty() {
             conversion.record.images.retain(|name, _| conversion.images.iter().any(|image| image.name == *name));

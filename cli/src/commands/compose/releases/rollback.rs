@@ -2,7 +2,7 @@
 
 use super::history::{Cause, Release};
 use super::restore::{Treatment, data_problems, treatment};
-use super::{Releases, archive};
+use super::{Releases, archive, snapshot};
 use crate::commands::compose::containers::specs;
 use crate::commands::compose::deployment::{ChangeArgs, Deployment, Rollout};
 use crate::commands::compose::objects::{Objects, is_workload, service, template};
@@ -13,7 +13,7 @@ use crate::commands::compose::state::WaitArgs;
 use crate::commands::compose::survey::Survey;
 use crate::commands::compose::{author, images, lifecycle, previous_nodes, ps};
 use anyhow::{Context as _, ensure};
-use skiff_compose::{Conversion, Service, copies, pins};
+use skiff_compose::{Conversion, Service, addresses, copies, pins};
 use skiff_daemon::escape::Escape as _;
 use skiff_json::Value;
 use skiff_types::meta;
@@ -46,7 +46,8 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: RollbackArgs) -
     let releases = Releases::load_and_adopt(objects, &survey.live).await?;
     let target = releases.history.rollback_target(args.release)?.clone();
 
-    let content = archive::read(objects, &target).await?;
+    let mut content = archive::read(objects, &target).await?;
+    addresses::keep_in(&mut content, &snapshot::collect(&[], &survey.live, &[]));
     let Restoration { conversion, parked, problems } = Restoration::new(&content, &survey);
     ensure!(
         problems.is_empty(),
@@ -68,11 +69,11 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: RollbackArgs) -
     let changes = &ChangeArgs::default();
     let deployment = Deployment { objects, waiting, changes, survey, conversion, parked, plan, releases, cause, scope };
     let parked_names: Vec<_> = deployment.parked.iter().map(|job| job.name.clone()).collect();
-    deployment.roll_out(content, Rollout::Restore).await?;
+    let sites = deployment.roll_out(content, Rollout::Restore).await?;
     previous_nodes::clear(objects).await?;
 
     report(&target, &parked_names);
-    ps::run(objects, &ps::PsArgs::default()).await
+    ps::summarize(objects, &sites).await
 }
 
 fn report(target: &Release, parked: &[String]) {

@@ -1,7 +1,7 @@
 //! The URLs of a project's Ingresses, and the published ports that take their requests away.
 
-use super::containers::specs;
-use super::objects::{Objects, describe, if_permitted, is_stopped, service, template};
+use crate::commands::compose::containers::specs;
+use crate::commands::compose::objects::{Objects, describe, if_permitted, is_stopped, service, template};
 use crate::commands::shared::query;
 use skiff_compose::PROJECT_LABEL;
 use skiff_json::Value;
@@ -16,7 +16,7 @@ const USUAL_PORTS: IngressPorts = [80, 443];
 const HOSTS_MAX: usize = 3;
 
 /// A user who may not list the nodes gets the usual ports.
-async fn ingress_ports(objects: &Objects) -> anyhow::Result<IngressPorts> {
+pub(super) async fn ingress_ports(objects: &Objects) -> anyhow::Result<IngressPorts> {
     let nodes = objects.in_cluster("Node", "").await?;
     if nodes.is_empty() {
         return Ok(USUAL_PORTS);
@@ -48,8 +48,13 @@ pub async fn urls(objects: &Objects) -> anyhow::Result<BTreeSet<(String, String)
     Ok(ingresses.iter().filter_map(|ingress| Some((service(ingress).to_owned(), url(ingress, ports)?))).collect())
 }
 
+/// The host of a project's Ingress, which is empty for any host.
+pub(super) fn host(ingress: &Value) -> &str {
+    meta::str_at(&ingress["spec"]["rules"][0], &["host"])
+}
+
 /// An Ingress of a project has one rule. Without a host, its first address is the virtual IP, if there is one.
-fn url(ingress: &Value, ports: IngressPorts) -> Option<String> {
+pub(super) fn url(ingress: &Value, ports: IngressPorts) -> Option<String> {
     let address = ingress["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
     let host = ingress["spec"]["rules"][0]["host"].as_str().or(address)?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
@@ -86,7 +91,7 @@ pub async fn served(objects: &Objects) -> anyhow::Result<Option<(IngressPorts, S
     Ok(Some((ingress_ports(objects).await?, hosts(&ingresses))))
 }
 
-async fn served_ingresses(objects: &Objects) -> anyhow::Result<Vec<Value>> {
+pub(super) async fn served_ingresses(objects: &Objects) -> anyhow::Result<Vec<Value>> {
     let mut ingresses = objects.in_cluster("Ingress", "").await?;
     ingresses.retain(|ingress| ingress["spec"]["ingressClassName"].as_str().is_none_or(|class| class == CLASS));
     Ok(ingresses)
@@ -96,7 +101,7 @@ async fn served_ingresses(objects: &Objects) -> anyhow::Result<Vec<Value>> {
 pub fn port_is_taken(service: &str, port: u64, hosts: &str) -> String {
     format!(
         "{service} cannot have port {port}, which is taken by the Ingresses for {hosts}. Publish another port, or give \
-         it a host name with --traefik"
+         it a host name under x-skiff"
     )
 }
 
@@ -114,7 +119,7 @@ async fn warn_from_events(objects: &Objects) -> anyhow::Result<()> {
 }
 
 /// The TCP ports on the nodes' addresses that a Service or workload requests, and whether it has them.
-fn node_ports(object: &Value) -> (Vec<u64>, bool) {
+pub(super) fn node_ports(object: &Value) -> (Vec<u64>, bool) {
     let spec = &object["spec"];
     let is_tcp = |port: &&Value| port["protocol"].as_str().is_none_or(|protocol| protocol == "TCP");
 
@@ -149,7 +154,7 @@ fn conflicts(
             if has_them {
                 warnings.push(format!(
                     "port {port} is taken by {holder}, which gets the requests for {hosts}. Publish another port \
-                     there, or give that service a host name with --traefik"
+                     there, or give that service a host name under x-skiff"
                 ));
             } else if is_own(publisher) {
                 warnings.push(port_is_taken(service(publisher), *port, &hosts));
