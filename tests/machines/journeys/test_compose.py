@@ -16,7 +16,7 @@ def database():
 def site(greeting):
     script = f"echo $$GREETING >/tmp/index.html; httpd -p 8080 -h /tmp; {IDLE} # web"
     keys = {"ports": [f"{PORT}:8080"], "healthcheck": HEALTHCHECK, "depends_on": ["db"], "restart": "always"}
-    return service(script, environment={"GREETING": greeting}, **keys)
+    return service(script, environment={"GREETING": greeting}, **keys, **{"x-skiff": {"host": "shop.example"}})
 
 
 def processes(machine, name):
@@ -40,15 +40,18 @@ def test_a_project_keeps_its_data_and_untouched_services(bench):
     def only_process(name):
         return wait_until(f"{name} has one process", lambda: len(found := processes(machine, name)) == 1 and found)
 
-    project("up")
+    assert "web: http://shop.example (200 OK" in project("up").stdout
+    assert "httpd -p 8080 -h /data" in project("top", "db").stdout
     project.sh("db", "echo 42 >/data/orders")
     wait_for_shop("monday")
     first_database = only_process("db")
 
-    # An edit replaces only the edited service.
+    # An edit replaces only the edited service, which keeps its address.
+    address = project.sh("db", "nslookup -type=a web. | grep -A1 ^Name").split()[-1]
     project.services["web"] = site("tuesday")
     project("up")
     wait_for_shop("tuesday")
+    wait_until("db reaches web", lambda: project.sh("db", f"wget -qO- http://{address}:8080") == "tuesday")
     assert only_process("db") == first_database
     good_site = only_process("web")
 

@@ -1,8 +1,10 @@
 //! Logs, exec, attach and port forwarding as byte channels, independent of any wire protocol.
 
+pub mod built_in;
 pub mod directory;
 mod error;
 pub mod logs;
+pub mod processes;
 pub mod relay;
 
 use bytes::Bytes;
@@ -12,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::probes::netns;
+use built_in::BuiltIn;
 use directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use error::StreamError;
 use logs::LogRange;
@@ -100,6 +103,10 @@ impl PodDirectory {
         let (Some(sandbox), Some(id)) = (pod.sandbox, snapshot.running) else {
             return Err(StreamError::ExecNotRunning { container });
         };
+
+        if let Some(built_in) = BuiltIn::parse(&request.command) {
+            return built_in.run(sandbox, id, pod.own_network).await;
+        }
 
         let spec = ExecSpec {
             container: id,

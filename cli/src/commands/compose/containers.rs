@@ -1,6 +1,6 @@
 //! Finds the containers of services. A container has the name of its service, and may share its pod with others.
 
-use super::objects::Objects;
+use super::objects::{Objects, WORKLOADS, is_stopped, service, template};
 use anyhow::Context as _;
 use skiff_compose::dns_label;
 use skiff_json::Value;
@@ -72,16 +72,42 @@ pub fn of_pod(pod: &Value) -> impl Iterator<Item = Container> {
 /// The containers of these services, or of all.
 pub async fn list(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<Container>> {
     let pods = objects.list(&["Pod"]).await?;
+    Ok(select(&pods, services))
+}
+
+fn select(pods: &[Value], services: &[String]) -> Vec<Container> {
     let is_wanted =
         |found: &Container| services.is_empty() || services.iter().any(|name| dns_label(name) == found.service);
-    Ok(pods.iter().flat_map(of_pod).filter(is_wanted).collect())
+    pods.iter().flat_map(of_pod).filter(is_wanted).collect()
+}
+
+/// Like [`list`], with the pod templates of stopped services under the names of their workloads.
+pub async fn with_stopped(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<Container>> {
+    let (mut pods, workloads) = tokio::try_join!(objects.list(&["Pod"]), objects.list(&WORKLOADS))?;
+    for workload in workloads.iter().filter(|workload| is_stopped(workload)) {
+        // A Job keeps a pod that has ended.
+        if pods.iter().any(|pod| service(pod) == service(workload)) {
+            continue;
+        }
+
+        let mut pod = template(workload).clone();
+        pod["metadata"]["name"] = meta::name(workload).into();
+        pods.push(pod);
+    }
+    Ok(select(&pods, services))
+}
+
+/// The running containers of these services, or of all. Those of one service are in the order of `--index`.
+pub async fn all_running(objects: &Objects, services: &[String]) -> anyhow::Result<Vec<Container>> {
+    let mut containers = list(objects, services).await?;
+    containers.retain(|container| container.is_running() && !meta::is_being_deleted(&container.pod));
+    containers.sort_by_key(|found| (found.service.clone(), std::cmp::Reverse(meta::creation_timestamp(&found.pod))));
+    Ok(containers)
 }
 
 /// The running containers of a service, newest first, or only the one with this index from 1.
 pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Container>> {
-    let mut containers = list(objects, &[service.to_owned()]).await?;
-    containers.retain(|container| container.is_running() && !meta::is_being_deleted(&container.pod));
-    containers.sort_by_key(|container| std::cmp::Reverse(meta::creation_timestamp(&container.pod)));
+    let containers = all_running(objects, &[service.to_owned()]).await?;
     anyhow::ensure!(!containers.is_empty(), "the service {service} is not running; see `skiff compose ps`");
 
     let Some(index) = index else { return Ok(containers) };
@@ -92,6 +118,18 @@ pub async fn running(objects: &Objects, service: &str, index: Option<usize>) -> 
 }
 
 impl Container {
+    /// The name of its pod, and also its own if the pod has several.
+    pub fn name(&self) -> String {
+        let pod = meta::name(&self.pod);
+        if specs(&self.pod).count() > 1 { format!("{pod}/{}", self.service) } else { pod.to_owned() }
+    }
+
+    /// Whether the run that it had when it was read is over.
+    pub async fn has_ended_since(&self, objects: &Objects) -> anyhow::Result<bool> {
+        let now = objects.get(&self.pod).await?.map(|pod| Container { pod, service: self.service.clone() });
+        Ok(now.is_none_or(|now| !now.is_running() || now.restarts() > self.restarts()))
+    }
+
     pub fn status(&self) -> &Value {
         let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"]
             .map(|list| meta::list_at(&self.pod, &["status", list]));

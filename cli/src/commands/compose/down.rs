@@ -7,7 +7,7 @@ use super::project::ProjectArgs;
 use super::releases::Releases;
 use super::removal::{self, Fate, Purpose, Removal};
 use super::survey::Survey;
-use super::{helper, record::StoredRecord};
+use super::{helper, joins, record::StoredRecord};
 use skiff_json::Value;
 use skiff_types::meta;
 use std::collections::BTreeMap;
@@ -23,13 +23,27 @@ pub struct DownArgs {
     remove_orphans: bool,
     #[command(flatten)]
     pub stop: StopArgs,
+    #[arg(skip)]
+    keeps_named_volumes: bool,
+}
+
+impl DownArgs {
+    /// For `rm`, which leaves all but anonymous volumes alone.
+    pub fn for_rm(stop: StopArgs, volumes: bool) -> DownArgs {
+        DownArgs { volumes, remove_orphans: false, stop, keeps_named_volumes: true }
+    }
 }
 
 /// It also works without a readable file.
 pub async fn run(objects: &Objects, project: &ProjectArgs, args: DownArgs) -> anyhow::Result<()> {
+    args.stop.waiting.lock(objects, "down").await?;
+    remove(objects, project, args).await
+}
+
+/// The caller holds the project's lock.
+pub async fn remove(objects: &Objects, project: &ProjectArgs, args: DownArgs) -> anyhow::Result<()> {
     let StopArgs { services, timeout, waiting } = args.stop;
     let declared = project.load().ok().map(|file| file.own_claims(&project.profile));
-    waiting.lock(objects, "down").await?;
     project.ensure_is_deployed_project(objects, &Survey::load(objects).await?).await?;
 
     let (live_workloads, mut parts, mut claims) =
@@ -49,6 +63,7 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: DownArgs) -> an
     // For a project of an earlier release, only the workloads show where its data is.
     let mut stored = StoredRecord::load(objects, &live_workloads).await?;
     stored.save(objects).await?;
+    claims.retain(|claim| !args.keeps_named_volumes || Purpose::of(&stored.record, claim) == Purpose::Anonymous);
 
     // The NetworkPolicies protect the pods until they are gone.
     lifecycle::halt(objects, &workloads, timeout, waiting).await?;
@@ -56,6 +71,7 @@ pub async fn run(objects: &Objects, project: &ProjectArgs, args: DownArgs) -> an
     waiting.remove_quietly(objects, &helper::leftovers(objects).await?).await?;
     waiting.remove(objects, &parts).await?;
     if services.is_empty() {
+        joins::sync(objects, &[]).await?;
         Releases::delete_all(objects).await?;
     }
 

@@ -143,6 +143,10 @@ impl ClusterImages {
         self.0.iter().find(|record| record.reference == name)
     }
 
+    pub fn with_id(&self, id: &str) -> Option<&ImageRecord> {
+        self.0.iter().find(|record| record.digest == id)
+    }
+
     /// Whether it has a pinned image under any name of its repository.
     fn has_pinned(&self, image: &str) -> bool {
         let Ok(name) = ImageName::parse(image) else { return false };

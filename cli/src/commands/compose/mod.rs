@@ -2,6 +2,7 @@
 
 mod attached;
 mod author;
+mod built_in;
 mod claims;
 mod config;
 mod containers;
@@ -12,14 +13,18 @@ mod earlier;
 mod exec;
 mod fill;
 mod helper;
+mod image_list;
 mod images;
 mod in_place;
+mod joins;
+mod kill;
 mod lifecycle;
 mod lock;
 mod logs;
 mod ls;
 mod objects;
 mod plan;
+mod port;
 mod ports;
 mod previous_nodes;
 mod project;
@@ -28,11 +33,14 @@ mod record;
 mod refresh;
 mod releases;
 mod removal;
+mod rm;
 mod run;
 mod sites;
 mod stale;
 mod state;
+mod stats;
 mod survey;
+mod top;
 mod up;
 mod update;
 mod writers;
@@ -66,6 +74,12 @@ enum Command {
     Start(lifecycle::StartArgs),
     /// Restart containers, without applying changes of the file
     Restart(lifecycle::StopArgs),
+    Kill(kill::KillArgs),
+    Rm(rm::RmArgs),
+    Top(top::TopArgs),
+    Stats(stats::StatsArgs),
+    Port(port::PortArgs),
+    Images(image_list::ImagesArgs),
     Pull(images::PullArgs),
     Build(images::BuildArgs),
     Ls(ls::LsArgs),
@@ -120,6 +134,17 @@ pub async fn run(ComposeArgs { mut project, command }: ComposeArgs) -> anyhow::R
             refresh::copies(&objects, &project, &args.services, args.waiting, "restart").await;
             lifecycle::restart(&objects, &args).await?;
         }
+        Command::Kill(args) => kill::run(&connect_to_stop(&project, &args.services).await?, args).await?,
+        Command::Rm(args) => {
+            let objects = &project.connect_for(&args.services).await?;
+            then_unlock(objects, rm::run(objects, &project, args)).await?;
+        }
+        Command::Top(args) => top::run(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Stats(args) => stats::run(&project.connect_for(&args.services).await?, &args).await?,
+        Command::Port(args) => {
+            port::run(&project.connect_for(std::slice::from_ref(&args.service)).await?, &args).await?
+        }
+        Command::Images(args) => image_list::run(&project.connect_for(&args.services).await?, &args).await?,
         Command::Pull(args) => images::pull(&project, args).await?,
         Command::Build(args) => images::build(&project, args).await?,
         Command::Ls(args) => ls::run(&project.connect_to(String::new())?, &args).await?,
