@@ -1,7 +1,7 @@
 //! Top-level command-line definition and subcommand dispatch.
 
 use crate::commands::{
-    admin, backup, build, compose, container, dashboard, demo, install, kube, recover, run, service, shared,
+    admin, backup, build, builder, compose, container, dashboard, demo, install, kube, recover, run, service, shared,
     start_empty, status, store, up,
 };
 use crate::data_dir;
@@ -43,6 +43,7 @@ enum Command {
     #[command(hide = true)]
     ReleaseCgroup,
     Build(Box<build::BuildArgs>),
+    Builder(builder::BuilderArgs),
     Compose(Box<compose::ComposeArgs>),
     Container(container::ContainerArgs),
     #[command(flatten)]
@@ -143,6 +144,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::StartEmpty(args) => start_empty::run(&args)?,
         Command::NodeShutdown(args) => skiff_node::pods::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
+        Command::Builder(args) => return block_on(1, async { builder::run(args) }),
         Command::Build(args) => return block_on(2, build::run(*args)),
         Command::Compose(args) => return block_on(1, compose::run(*args)),
         Command::Container(args) => return block_on(2, container::run(args)),

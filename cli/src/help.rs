@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["up", "down", "demo", "dashboard"]),
     ("Workloads", &["apply", "diff", "get", "describe", "delete", "scale", "logs", "exec", "port-forward", "compose"]),
-    ("Images and standalone containers", &["build", "image", "container", "run", "ps", "stop", "rm"]),
+    ("Images and standalone containers", &["build", "builder", "image", "container", "run", "ps", "stop", "rm"]),
     ("Troubleshooting", &["status", "doctor", "alerts", "log-level", "timeline", "explain", "drill", "policy"]),
     ("Machines", &["install", "uninstall", "server", "agent", "node-shutdown"]),
     ("Cluster administration", &["upgrade", "member", "drain", "rebalance", "gateway"]),

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Debug)]
 pub struct ProcessDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl ProcessDir {
@@ -43,12 +43,17 @@ impl ProcessDir {
             }
             let lock = File::open(&path)?;
             lock.lock()?;
-            return Ok(ProcessDir { path, _lock: lock });
+            return Ok(ProcessDir { path, lock });
         }
     }
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Stops counting as an owner. Another process may then remove the directory.
+    pub fn abandon(&self) -> io::Result<()> {
+        self.lock.unlock()
     }
 
     /// Returns a lock that blocks new owners, or `None` if another owner exists.

@@ -73,6 +73,8 @@ pub struct PodsConfig {
     pub bounds: ContainerDefaults,
     /// Additional sysctls that pods may set: names, or prefixes followed by `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// The data directory of `skiff build`, whose cache is freed when the disk is full.
+    pub build_dir: Option<PathBuf>,
     /// Node pressure and eviction settings.
     pub pressure: PressureConfig,
 }

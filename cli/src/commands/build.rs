@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use docker_flags::{DockerFlags, FlagTable, Handling};
 use output::Output;
 use parking_lot::Mutex;
-use skiff_build::{BuildEvent, BuildOptions, Builder, ImageSource, sanitize};
+use skiff_build::{BuildEvent, BuildOptions, Builder, ImageSource, Keep, sanitize};
 use skiff_client::registries::RegistryArgs;
 use skiff_client::{Api, ConfigSource};
 use skiff_client::{grpc, transfer};
@@ -97,6 +97,9 @@ pub struct BuildArgs {
     /// Directory for images, layers and the build cache
     #[arg(long, default_value = "/var/lib/skiff/build")]
     data_dir: PathBuf,
+    /// Size limit of the build cache [default: a tenth of its disk, at most 20g]
+    #[arg(long, value_name = "SIZE", env = "SKIFF_BUILD_CACHE_MAX", value_parser = docker_flags::bytes)]
+    cache_max: Option<u64>,
     #[command(flatten)]
     registries: RegistryArgs,
     #[command(flatten)]
@@ -170,8 +173,8 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         .await
     });
 
-    let record = tokio::select! {
-        built = &mut build => built.context("the build task terminated unexpectedly")??,
+    let built = tokio::select! {
+        built = &mut build => built.context("the build task terminated unexpectedly")?,
         () = interrupted()? => {
             build.abort();
             // Containers stop when the builder is dropped, and the task holds a reference. The timeout bounds the wait
@@ -183,6 +186,11 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         }
     };
 
+    // A server on this disk may need the space for the push. A failed build has added to the cache too.
+    let pin = built.as_ref().ok().map(|record| builder.images().pin(record.id.as_str())).transpose()?;
+    prune(&builder, &args);
+    let record = built?;
+
     if args.quiet {
         outln!("{}", record.id);
     } else {
@@ -190,9 +198,19 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         outln!("built {name} {} {}", record.id, decimal_bytes(record.size_bytes));
     }
     deliver(&args, builder.images(), &record).await?;
-    // Clean up last, because this removes untagged images.
-    builder.prune()?;
+
+    // An image without a name leaves only its cache entries.
+    drop(pin);
+    if names.is_empty() {
+        prune(&builder, &args);
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn prune(builder: &Builder, args: &BuildArgs) {
+    if let Err(error) = builder.prune(args.cache_max.map_or(Keep::Default, Keep::Bytes)) {
+        eprintln!("warning: cannot prune the build cache: {error}");
+    }
 }
 
 /// Exports and pushes the image as the flags request.

@@ -7,6 +7,7 @@ pub mod access;
 pub mod admin;
 pub mod backup;
 pub mod build;
+pub mod builder;
 pub mod cluster;
 pub mod compose;
 pub mod container;

@@ -4,19 +4,14 @@
 //! Processes share everything except their working directories. A crashed build leaves no mounts or processes, because
 //! its namespaces and containers die with it; the next build removes its files.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use skiff_runtime::image::LayerRecord;
 use skiff_runtime::owned::ProcessDir;
 use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
 
 use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
-
-/// Cache entries and their layers are pruned after being unused for this long.
-const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// An open build data directory.
 pub struct Builder {
@@ -76,6 +71,11 @@ impl Builder {
         self.dir.join("digests")
     }
 
+    /// Returns the file with the measured sizes of the cache's items.
+    pub(crate) fn sizes_file(&self) -> PathBuf {
+        self.dir.join("cache-sizes.json")
+    }
+
     /// Syncs new layers to disk and marks their cache entries as durable.
     pub(crate) fn sync_cache(&self, new_entries: &mut Vec<(String, CacheEntry)>) -> Result<()> {
         if new_entries.is_empty() {
@@ -87,40 +87,6 @@ impl Builder {
         }
         Ok(())
     }
-
-    /// Prunes long-unused cache data. No layers are removed while another build is running.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be removed.
-    pub fn prune(&self) -> Result<()> {
-        let cached_layers: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
-        self.images().collect_except(&cached_layers)?;
-
-        for context in find_unused(&self.digest_cache_dir())? {
-            // Losing it only causes the context to be hashed again.
-            let _ = fs::remove_file(context);
-        }
-
-        for cache_dir in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
-            for cache in find_unused(&cache_dir.path())? {
-                let lock = File::open(&cache).map_err(Error::io("open", &cache))?;
-                if lock.try_lock().is_ok() {
-                    skiff_runtime::remove_dir_all(&cache).map_err(Error::io("remove", &cache))?;
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Lists the entries of a directory that have been unused for too long.
-fn find_unused(dir: &Path) -> Result<Vec<PathBuf>> {
-    let is_old = |entry: &fs::DirEntry| {
-        let modified = entry.metadata().and_then(|metadata| metadata.modified());
-        modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CACHE_TTL))
-    };
-    let entries = fs::read_dir(dir).map_err(Error::io("list", dir))?.flatten();
-    Ok(entries.filter(is_old).map(|entry| entry.path()).collect())
 }
 
 impl Drop for Builder {

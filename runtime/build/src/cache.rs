@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -157,24 +157,15 @@ impl Cache {
         write().map_err(Error::io("write", &path))
     }
 
-    /// Removes entries unused for longer than `ttl`, and returns the layers of the rest.
+    /// Lists the file of each entry with its layer.
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
-    pub fn prune(&self, ttl: Duration) -> Result<Vec<LayerRecord>> {
-        let mut layers = Vec::new();
-        for file in fs::read_dir(&self.dir).map_err(Error::io("list", &self.dir))?.flatten() {
-            let age =
-                file.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > ttl) {
-                // Another build may have removed it already.
-                let _ = fs::remove_file(file.path());
-                continue;
-            }
-            let entry = fs::read(file.path()).ok().and_then(|text| serde_json::from_slice::<CacheEntry>(&text).ok());
-            layers.extend(entry.and_then(|entry| entry.layer));
-        }
-        Ok(layers)
+    pub fn entries(&self) -> Result<Vec<(PathBuf, Option<LayerRecord>)>> {
+        let files = fs::read_dir(&self.dir).map_err(Error::io("list", &self.dir))?.flatten();
+        let layer = |path: &Path| serde_json::from_slice::<CacheEntry>(&fs::read(path).ok()?).ok()?.layer;
+
+        Ok(files.map(|file| (file.path(), layer(&file.path()))).collect())
     }
 }
 
@@ -275,7 +266,7 @@ mod tests {
         check(entry(None, Some("another")), false);
         check(entry(Some(gone.clone()), None), false);
         assert_eq!(cache.get("other", &store), None);
-        assert_eq!(cache.prune(Duration::from_secs(60)).unwrap(), [gone]);
-        assert_eq!(cache.prune(Duration::ZERO).unwrap(), []);
+        let layers: Vec<_> = cache.entries().unwrap().into_iter().filter_map(|(_, layer)| layer).collect();
+        assert_eq!(layers, [gone]);
     }
 }

@@ -40,6 +40,7 @@ pub fn config(agent: &Agent, capacity: NodeCapacity) -> PodsConfig {
         pod_pids_max: options.pod_pids_limit,
         bounds: options.settings.container_defaults(),
         allowed_unsafe_sysctls: options.allowed_unsafe_sysctls.clone(),
+        build_dir: Some("/var/lib/skiff/build".into()),
         pressure: options.pressure.clone(),
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   gc            removes unused images and logs
+//!   build_cache   frees the cache of `skiff build`
 //!   usage         resource usage per pod
 //!   ranking       usage ─► eviction order and message
 //!   unowned       kept layers without a pod, as candidates for eviction
@@ -12,6 +13,7 @@
 //!
 //! The ranking and the messages match the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
 
+mod build_cache;
 pub mod gc;
 pub mod limit_events;
 pub mod monitor;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use skiff_daemon::tasks::{self, TaskResult};
 use skiff_types::compose::KEEP_FILES;
 
+use super::build_cache::{self, Amount};
 use super::gc::{self, GcOutcome};
 use super::{ranking, unowned, usage};
 use crate::catch_panic::catch_panic;
@@ -33,6 +34,8 @@ const PULL_WAIT_MS: u64 = 30_000;
 const RETRY_DELAY_MS: u64 = 10_000;
 /// Retry delay after image GC freed too little, as in the kubelet.
 const GC_RETRY_MS: u64 = 300_000;
+/// How often the build cache is pruned during a shortage.
+const BUILD_PRUNE_RETRY_MS: u64 = 30_000;
 
 /// An evicted pod that has not terminated yet.
 struct PendingEviction {
@@ -59,6 +62,7 @@ struct PressureMonitor {
     busy_since_ms: Option<u64>,
     retry_at_ms: u64,
     next_image_gc_ms: u64,
+    next_build_prune_ms: u64,
 }
 
 /// Runs until the agent stops.
@@ -75,6 +79,7 @@ pub async fn run(ctx: Arc<Context>, directory: PodDirectory) -> TaskResult {
         busy_since_ms: None,
         retry_at_ms: 0,
         next_image_gc_ms: 0,
+        next_build_prune_ms: 0,
     };
     loop {
         skiff_daemon::polling::next_round(POLL_INTERVAL).await;
@@ -88,6 +93,9 @@ impl PressureMonitor {
         let observe = self.observer();
         let now = now_ms();
         let mut readings = observe();
+        if self.release_build_cache(&readings, now).await {
+            readings = observe();
+        }
         if self.release_kept_logs(&readings).await {
             readings = observe();
         }
@@ -115,6 +123,18 @@ impl PressureMonitor {
         if !shortages.is_empty() {
             self.retry_at_ms = now + RETRY_DELAY_MS;
         }
+    }
+
+    /// Deletes the build cache before a shortage of its disk becomes a condition. Returns whether it has tried.
+    async fn release_build_cache(&mut self, readings: &SignalReadings, now: u64) -> bool {
+        let config = &self.ctx.config;
+        if self.next_build_prune_ms > now || !gc::lacks_node_disk(&config.pressure, readings) {
+            return false;
+        }
+
+        self.next_build_prune_ms = now + BUILD_PRUNE_RETRY_MS;
+        build_cache::prune(config, &config.root_dir, Amount::All).await;
+        true
     }
 
     /// Deletes kept logs before a shortage of their disk becomes a condition. Returns whether there were any.
@@ -197,7 +217,12 @@ impl PressureMonitor {
 
         let is_enough =
             move |latest: &SignalReadings| latest.amounts.get(&Signal::ImageFs).is_none_or(|disk| gc.is_done(*disk));
-        if self.remove_images(is_enough).await == GcOutcome::NothingLeft {
+        if self.remove_images(is_enough).await != GcOutcome::NothingLeft {
+            return;
+        }
+
+        build_cache::prune(&self.ctx.config, &self.ctx.deps.runtime.images().layers_dir(), Amount::Excess).await;
+        if !is_enough(&self.observer()()) {
             self.next_image_gc_ms = now + GC_RETRY_MS;
             let message = format!(
                 "the image file system is {}% full and no unused image remains: check what else uses that disk",

@@ -168,6 +168,7 @@ impl Node {
             kept_logs: skiff_pods::KeptLogs::new(dir.join("kept-logs"), Duration::from_secs(3600), 1 << 20),
             // These tests share the host's mount namespace.
             exposes_volumes: false,
+            build_dir: None,
             node_name: "node-1".into(),
             host_ips: vec!["192.0.2.1".into()],
             cluster_dns: vec!["10.43.0.10".into()],

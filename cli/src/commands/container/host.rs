@@ -16,6 +16,8 @@ pub const PORTS: &str = "ports";
 pub const REMOVE: &str = "remove";
 pub const STOP_TIMEOUT: &str = "stop-timeout";
 pub const ADDRESS_FILE: &str = "own-address";
+/// The start of each [`image_name`].
+pub const PINNED_IMAGES: &str = "containers.local/";
 
 /// The runtime and data directory of standalone containers.
 pub struct ContainerHost {
@@ -45,7 +47,7 @@ pub fn log(pod: &Pod) -> PathBuf {
 
 /// Returns the tag that protects a container's image from garbage collection.
 pub fn image_name(container: &str) -> String {
-    format!("containers.local/{}:kept", &Digest::of(container.as_bytes()).hex()[..32])
+    format!("{PINNED_IMAGES}{}:kept", &Digest::of(container.as_bytes()).hex()[..32])
 }
 
 impl ContainerHost {

@@ -18,6 +18,7 @@ mod streams;
 mod volumes;
 
 use anyhow::Context as _;
+pub(crate) use host::PINNED_IMAGES;
 use host::{CONTAINER, ContainerHost};
 pub(crate) use network::ranges as network_ranges;
 use skiff_pods::LogRange;
@@ -176,7 +177,13 @@ pub fn resolve_short_help(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
-    let open_host = || ContainerHost::open(&args.data_dir, &[]);
+    let open_host = || {
+        let host = ContainerHost::open(&args.data_dir, &[])?;
+        // A supervisor runs as long as its container, and would keep builds from freeing their cache.
+        host.runtime.images().allow_collection()?;
+        anyhow::Ok(host)
+    };
+
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,

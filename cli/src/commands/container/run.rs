@@ -77,6 +77,7 @@ async fn run_container(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCod
     let container = LocalContainer { pod: create_pod(&host, &args, &name, &published, &volumes).await?, spec: None };
     let result = async {
         volumes.create(host.runtime.images(), &image)?;
+        host.runtime.images().allow_collection()?;
         if let Some(path) = &args.cidfile {
             let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(name.as_bytes()));
             written.with_context(|| format!("--cidfile {}", path.display()))?;

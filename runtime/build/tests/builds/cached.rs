@@ -1,7 +1,7 @@
 //! Tests of the layer cache of image builds.
 
 use libtest_mimic::Failed;
-use skiff_build::{BuildOptions, Builder};
+use skiff_build::{BuildOptions, Builder, Keep};
 
 use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 
@@ -10,6 +10,7 @@ pub const TESTS: &[Test] = &[
     ("cached::arguments_count_where_they_are_used", arguments_count_where_they_are_used),
     ("cached::concurrent_builds", concurrent_builds),
     ("cached::failed_build_caches_completed_steps", failed_build_caches_completed_steps),
+    ("cached::old_builds_give_way", old_builds_give_way),
 ];
 
 /// Returns the steps that were cache misses.
@@ -83,7 +84,8 @@ fn concurrent_builds() -> Result<(), Failed> {
             equal(fixture.run(name).await?.trim(), name)?;
         }
         drop(other);
-        Ok(fixture.builder.prune()?)
+        fixture.builder.prune(Keep::Default)?;
+        Ok(())
     })
 }
 
@@ -99,7 +101,33 @@ fn failed_build_caches_completed_steps() -> Result<(), Failed> {
         )?;
         // Everything is in use, so nothing is pruned.
         fixed.result?;
-        fixture.builder.prune()?;
+        fixture.builder.prune(Keep::Default)?;
         equal(cache_misses(&fixture.build(&file("cat /good")).await?.steps), vec![])
+    })
+}
+
+fn old_builds_give_way() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
+        let build = async |version: &str| -> Result<usize, Failed> {
+            fixture.file("bundle", &version.repeat(1 << 20))?;
+            let options =
+                BuildOptions { names: vec!["app".into()], ..fixture.options("FROM scratch\nCOPY bundle /\n")? };
+            let built = build_in(&fixture.builder, &options).await;
+            built.result?;
+            Ok(cache_misses(&built.steps).len())
+        };
+        let layers = || std::fs::read_dir(fixture.builder.images().layers_dir()).map(Iterator::count);
+
+        for version in ["a", "b", "c", "d"] {
+            build(version).await?;
+        }
+        fixture.builder.prune(Keep::Bytes(3 << 19))?;
+        equal(layers()?, 2)?;
+        equal((build("c").await?, build("a").await?), (0, 1))?;
+
+        // The image with the name stays.
+        fixture.builder.prune(Keep::Nothing)?;
+        equal((layers()?, fixture.builder.images().list().len()), (1, 1))?;
+        equal(build("a").await?, 1)
     })
 }

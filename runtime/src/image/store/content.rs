@@ -304,6 +304,12 @@ impl ImageStore {
         WriteGuard { store: self.clone() }
     }
 
+    /// Lets other processes collect garbage while this one runs. It must add no more content, and use only images that
+    /// have a name.
+    pub fn allow_collection(&self) -> Result<()> {
+        self.inner.process_dir.abandon().context(on("unlock", self.inner.process_dir.path()))
+    }
+
     pub(in crate::image) fn temporary(&self) -> PathBuf {
         let mut state = self.state();
         state.temporary += 1;
