@@ -81,10 +81,12 @@ mod pods;
 mod protection;
 mod queries;
 mod quota;
+mod replacement;
 mod replica_failure;
 mod replicaset;
 mod revisions;
 mod roles;
+mod stalled;
 mod statefulset;
 #[cfg(test)]
 mod testing;

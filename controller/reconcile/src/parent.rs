@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use skiff_json::{Value, json};
 use skiff_types::fencing::{SPARE_FOR, runs_once};
+use skiff_types::original;
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -141,9 +142,11 @@ impl<'a> Parent<'a> {
     /// Builds a pod from a template, with a generated name.
     pub fn pod(self, template: &PodTemplateSpec) -> Value {
         let mut meta = template.metadata.clone().unwrap_or_default();
-        // A template copied from a replacement pod must not make all its pods count as one replica.
+        // A template copied from a replacement pod must not make all its pods count as one replica, or run its images.
         if let Some(annotations) = &mut meta.annotations {
-            annotations.remove(SPARE_FOR);
+            for key in [SPARE_FOR, original::IMAGES, original::ARCHITECTURE, original::REPLACES] {
+                annotations.remove(key);
+            }
         }
 
         let mut pod = json!({

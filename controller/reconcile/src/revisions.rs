@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 use skiff_objects::selector::LabelSelector;
 use skiff_types::read::Decode as _;
+use skiff_types::rollback::Rollback;
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
 
@@ -78,6 +79,15 @@ impl<'a> Revisions<'a> {
 
     pub fn named(&self, name: &str) -> Option<&Revision> {
         self.revisions.iter().find(|revision| revision.name == name)
+    }
+
+    /// The revision that the pods run, given that of the parent's template, and the rollback that decides so.
+    pub fn after_rollback(&self, of_template: Revision) -> (Revision, Option<Rollback>) {
+        let rollback = Rollback::in_metadata(self.parent.meta).filter(|found| found.applies_to(&of_template.name));
+        match rollback.as_ref().and_then(|rollback| self.named(&rollback.target)) {
+            Some(target) => (target.clone(), rollback),
+            None => (of_template, None),
+        }
     }
 
     /// Returns the revision of the current template, creating it or making it the newest. `label` is the label key for

@@ -5,9 +5,11 @@
 //! A tenant decides what a check costs. So each namespace has its own rounds, which run beside those of the others, and
 //! pauses after each in proportion to its cost.
 
+mod helm;
 #[cfg(test)]
 mod tests;
 
+use helm::ReleaseWatch;
 use skiff_api::status::Status;
 use skiff_api::{Kind, kinds};
 use skiff_apiserver::{Client, Select, UserInfo};
@@ -19,6 +21,7 @@ use skiff_objects::selector::LabelSelector;
 use skiff_reconcile::EventNote;
 use skiff_reconcile::deploy::{Goal, Monitor, Rollout, cause, reload, revision_resource, rollback};
 use skiff_types::meta;
+use skiff_types::rollback::Rollback;
 use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -46,6 +49,8 @@ struct Tracked {
     is_due: bool,
     sources: BTreeSet<reload::Source>,
     trial: Option<Trial>,
+    /// Set while a workload of Helm keeps a failed template.
+    release: Option<ReleaseWatch>,
     /// When the last check failed, and the delay before the next.
     retry: Option<(Instant, Duration)>,
 }
@@ -133,6 +138,11 @@ fn mark_due(tracked: &mut ByWorkload<Tracked>, workloads: ByWorkload<String>, vi
 
         state.is_due = versions != state.versions || timer.is_some_and(|(since, delay)| since.elapsed() >= delay);
         state.versions = versions;
+
+        if let Some(release) = &mut state.release {
+            release.observe(view, &key.namespace);
+            state.is_due |= release.is_retry_due() && state.retry.is_none();
+        }
     }
     tracked.values().any(|state| state.is_due)
 }
@@ -205,10 +215,20 @@ impl Tracked {
             return write(client, &kind, next).await;
         }
 
-        match self.check_rollout(client, &workload).await? {
-            Some(next) => write(&client.with_manager(rollback::FIELD_MANAGER), &kind, next).await,
-            None => Ok(()),
+        let release = rollback::failed_helm_release(&workload);
+        self.release = release.map(|name| self.release.take().unwrap_or_else(|| ReleaseWatch::new(name)));
+        if self.release.as_ref().is_some_and(ReleaseWatch::is_retry_due) {
+            return write(client, &kind, rollback::retry(&workload)).await;
         }
+
+        let Some(next) = self.check_rollout(client, &workload).await? else { return Ok(()) };
+        let decision = Rollback::of(&next);
+        write(&client.with_manager(rollback::FIELD_MANAGER), &kind, next).await?;
+
+        if let Some(decision) = decision.filter(|decision| decision.keeps_template) {
+            report_cause(client, &kind, &workload, &decision.message).await;
+        }
+        Ok(())
     }
 
     /// Returns the workload with its rollout accepted or rolled back, once that is decided.
@@ -256,25 +276,28 @@ async fn write(client: &Client, kind: &Kind, workload: Value) -> Result<(), Stat
     let namespace = meta::namespace(&workload);
     let written = client.update(kind, namespace, workload.clone()).await?;
     let annotation = cause::ANNOTATION.get(&written).unwrap_or_default();
-    let Some(message) = cause::between(annotation, meta::generation(&workload), meta::generation(&written)) else {
-        return Ok(());
-    };
+    if let Some(message) = cause::between(annotation, meta::generation(&workload), meta::generation(&written)) {
+        report_cause(client, kind, &workload, message).await;
+    }
+    Ok(())
+}
 
-    let name = meta::name(&workload);
+async fn report_cause(client: &Client, kind: &Kind, workload: &Value, message: &str) {
+    let namespace = meta::namespace(workload);
+    let name = meta::name(workload);
     let is_rollback = cause::is_rollback(message);
     let (level, reason) = if is_rollback { ("Warning", "RolledBack") } else { ("Normal", "ConfigChanged") };
-    tracing::info!(reason, "changed the pod template of {} {namespace}/{name}", kind.kind);
+    tracing::info!(reason, "started a rollout of {} {namespace}/{name}", kind.kind);
 
     let now = meta::format_time(jiff::Timestamp::now());
     let event = json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {"generateName": format!("{}-", reason.to_lowercase()), "namespace": namespace},
         "involvedObject": {
-            "apiVersion": "apps/v1", "kind": kind.kind, "namespace": namespace, "name": name, "uid": meta::uid(&workload),
+            "apiVersion": "apps/v1", "kind": kind.kind, "namespace": namespace, "name": name, "uid": meta::uid(workload),
         },
         "type": level, "reason": reason, "message": message, "source": {"component": "skiff-server"},
         "count": 1, "firstTimestamp": now, "lastTimestamp": now,
     });
     skiff_manager::write_event(client, event).await;
-    Ok(())
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use skiff_reconcile::deploy::cause;
+use skiff_reconcile::deploy::{cause, rollback};
 use skiff_view::{Key, View};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -85,8 +85,8 @@ fn stateful_set(object: &StatefulSet) -> Option<Rollout<'_>> {
         desired.saturating_sub(count(strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition)));
 
     let is_complete = object.status.as_ref().is_some_and(|status| {
-        let is_updated = count(status.updated_replicas) >= replicas && count(status.available_replicas) >= desired;
-        status.observed_generation >= metadata.generation && is_updated
+        let is_updated = count(status.updated_replicas) >= replicas || rollback::is_reverted(metadata);
+        status.observed_generation >= metadata.generation && is_updated && count(status.available_replicas) >= desired
     });
     let is_rolling = replicas > 0 && strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete");
 
@@ -98,8 +98,8 @@ fn daemon_set(object: &DaemonSet) -> Option<Rollout<'_>> {
     let metadata = &object.metadata;
     let replicas = count(object.status.as_ref().map(|status| status.desired_number_scheduled));
     let is_complete = object.status.as_ref().is_some_and(|status| {
-        let counts = [status.updated_number_scheduled, status.number_available];
-        status.observed_generation >= metadata.generation && counts.map(count) == [replicas; 2]
+        let is_updated = count(status.updated_number_scheduled) == replicas || rollback::is_reverted(metadata);
+        status.observed_generation >= metadata.generation && is_updated && count(status.number_available) == replicas
     });
     let is_rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete");
     Some(Rollout { kind: "DaemonSet", metadata, template: &spec.template, replicas, is_complete, is_rolling })

@@ -16,6 +16,7 @@
 //! | `identity`, `owner`, `metadata` | metadata common to all kinds |
 //! | `pod`, `spec`, `replica_set`, `summaries`, `network_policy`, `packed` | the cached form of objects |
 //! | `devices`, `trouble` | a pod's ResourceClaims, and why it does not run |
+//! | `moved` | fenced pods that are deleted and await their replacements |
 //! | `claims` | PVC state and PV matching |
 //! | `ingress` | which Ingresses the nodes serve |
 //! | `pool`, `shared_parts` | interning of values that many objects share |
@@ -37,6 +38,7 @@ mod index;
 mod indexes;
 mod ingress;
 mod metadata;
+mod moved;
 mod network_policy;
 mod owner;
 mod packed;

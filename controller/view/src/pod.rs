@@ -10,11 +10,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
-use skiff_types::compose;
 use skiff_types::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
 use skiff_types::quantity::Quantity;
 use skiff_types::read::Decode;
 use skiff_types::suspicion::SUSPECTED;
+use skiff_types::{compose, original};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -76,6 +76,10 @@ pub struct Pod {
     pub lease: Lease,
     /// The UID of the pod on a lost node that this pod replaces.
     pub spare_for: Option<Box<str>>,
+    /// The UID of the fenced pod that this pod replaces.
+    pub replaces: Option<Box<str>>,
+    /// The images that its replacement must run, as the value of [`original::IMAGES`].
+    pub images: Option<Arc<str>>,
 }
 
 /// The state of a pod's fencing lease (`skiff_types::fencing`).
@@ -149,6 +153,9 @@ struct ConditionJson {
 #[serde(default, rename_all = "camelCase")]
 struct ContainerJson {
     name: String,
+    image: String,
+    #[serde(rename = "imageID")]
+    image_id: String,
     restart_count: i32,
     state: StateJson,
     last_state: StateJson,
@@ -170,6 +177,18 @@ impl Status {
 
     fn containers(&self) -> impl Iterator<Item = &ContainerJson> {
         self.init_container_statuses.iter().chain(&self.container_statuses)
+    }
+
+    /// `inherited`: the pod's own annotation, which stands in for the containers that have not started.
+    fn images(&self, inherited: Option<&String>) -> Option<String> {
+        if self.containers().next().is_none() {
+            return inherited.cloned();
+        }
+
+        let inherited = inherited.map_or("", String::as_str);
+        let pair = |status: &ContainerJson| original::pair(&status.name, &status.image, &status.image_id, inherited);
+        let pairs: Vec<_> = self.containers().filter_map(pair).collect();
+        (!pairs.is_empty()).then(|| pairs.join(","))
     }
 
     fn trouble(&self) -> Option<Trouble> {
@@ -293,6 +312,8 @@ impl Row for Pod {
             failover: metadata.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
             lease: status.lease(metadata.annotations.get(LEASE)),
             spare_for,
+            replaces: metadata.annotations.get(original::REPLACES).map(|uid| uid.as_str().into()),
+            images: status.images(metadata.annotations.get(original::IMAGES)).map(|text| shared.strings.intern(text)),
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
             devices: devices::resolve_names(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),

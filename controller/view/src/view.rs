@@ -10,6 +10,7 @@ use crate::identities::Identities;
 use crate::identity::{Identity, Location};
 use crate::indexes::{Indexes, by_label, by_name, node};
 use crate::metadata::Metadata;
+use crate::moved::MovedPods;
 use crate::network_policy::NetworkPolicy;
 use crate::packed::Packed;
 use crate::pod::Pod;
@@ -49,6 +50,7 @@ macro_rules! tables {
             $(pub $table: Table<$kind>,)*
             identities: Identities,
             indexes: Indexes,
+            moved: MovedPods,
             shared: Arc<SharedParts>,
         }
 
@@ -213,6 +215,9 @@ impl View {
             let new = self.pods.get(key).cloned();
             change.nodes = [&old_pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
             self.indexes.pod(&location.key, old_pod.as_deref(), new.as_deref());
+            if let Some(new) = &new {
+                self.moved.observe(new);
+            }
             change.labels_before = old_pod.map(|pod| pod.labels.clone());
         } else if is_resource("discovery.k8s.io", "endpointslices") {
             let new = self.endpoint_slices.get(key).cloned();
@@ -279,6 +284,16 @@ impl View {
     /// The pods that the owner with this uid controls.
     pub fn pods_of<'a>(&'a self, controller: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         self.pods_by_key(self.indexes.pods_by_controller.find(controller))
+    }
+
+    /// The fenced pods of this controller that were deleted from a lost node, and have no replacement yet.
+    pub fn moved_pods_of<'a>(
+        &'a self,
+        controller: &'a str,
+        now: jiff::Timestamp,
+    ) -> impl Iterator<Item = &'a Arc<Pod>> {
+        let is_deleted = |pod: &&Arc<Pod>| self.identity(&pod.identity.uid).is_none_or(|identity| identity.deleting);
+        self.moved.of(controller, now).filter(is_deleted)
     }
 
     /// The pods in a namespace that have no controller.

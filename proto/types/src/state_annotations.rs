@@ -1,7 +1,7 @@
 //! The annotations in which controllers keep state on objects that users manage.
 //!
 //! OpenTofu and Terraform treat every annotation outside `kubernetes.io` as drift, so these are inside that domain.
-//! Each had a key in `skiff.dev` before, which backups and older servers still have.
+//! Most had a key in `skiff.dev` before, which backups and older servers still have.
 
 use crate::meta;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -23,6 +23,10 @@ macro_rules! state {
 
 /// On a workload: the revision to which a failed rollout returns.
 pub const ACCEPTED_REVISION: StateAnnotation = state!("accepted-revision");
+/// On a workload: the last revision that was rolled back, until another is accepted.
+pub const FAILED_REVISION: StateAnnotation = state!("failed-revision");
+/// On a workload: a [`crate::rollback::Rollback`] in JSON.
+pub const ROLLBACK: StateAnnotation = state!("rollback");
 /// On a workload: the hashes of the ConfigMaps and Secrets in use.
 pub const CONFIG_HASHES: StateAnnotation = state!("config-hashes");
 /// On a workload: `GENERATION: TEXT`, for the last change that Skiff made to its template.
@@ -37,7 +41,9 @@ pub const SNAPSHOT_DRIVER: StateAnnotation = state!("snapshot-of-driver");
 /// The state that objects of a kind can have.
 pub fn of_kind(group: &str, kind: &str) -> &'static [StateAnnotation] {
     match (group, kind) {
-        ("apps", "Deployment" | "StatefulSet" | "DaemonSet") => &[ACCEPTED_REVISION, CONFIG_HASHES, ROLLOUT_CAUSE],
+        ("apps", "Deployment" | "StatefulSet" | "DaemonSet") => {
+            &[ACCEPTED_REVISION, FAILED_REVISION, ROLLBACK, CONFIG_HASHES, ROLLOUT_CAUSE]
+        }
         ("autoscaling", "HorizontalPodAutoscaler") => &[SCALE_HISTORY],
         ("", "PersistentVolumeClaim") => &[FORMER_CLAIM_CLASS],
         ("snapshot.storage.k8s.io", "VolumeSnapshot") => &[SNAPSHOT_DRIVER],
@@ -58,6 +64,13 @@ impl StateAnnotation {
     pub fn set(self, object: &mut Value, value: &str) {
         meta::set_annotation(object, self.key, value);
         meta::remove_annotation(object, self.legacy_key);
+    }
+
+    pub fn remove(self, object: &mut Value) {
+        if self.get(object).is_some() {
+            meta::remove_annotation(object, self.key);
+            meta::remove_annotation(object, self.legacy_key);
+        }
     }
 
     /// Undoes a client's change to the state. Removing the legacy key moves the state to the current one.

@@ -11,12 +11,14 @@ from harness.bench import (
     PATIENT_SECONDS,
     Cluster,
     Traffic,
+    conditions,
     http_get,
     service,
     wait_until,
     web_pod,
     workload,
 )
+from harness.tools import require_variable
 
 ROLLBACK = "skiff.dev/rollback-on-failure"
 RELOAD = "skiff.dev/roll-on-config-change"
@@ -169,6 +171,83 @@ def test_an_annotated_rollout_that_fails_is_rolled_back(cluster, kind):
 
     skiff(cluster, "apply --wait", app(name, kind, [ROLLBACK]))
     assert "workingDir" not in container()
+
+
+def is_rolled_back(cluster, name):
+    """Whether the workload reports the failure, and only its working version runs."""
+    pods = cluster.pods(name.split("/")[1]).values()
+    works = [conditions(pod).get("Ready") == "True" for pod in pods] == [True]
+    return works and conditions(live(cluster, name)).get("Stalled") == "True"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet", "DaemonSet"])
+def test_a_rollback_is_a_failure_and_is_not_repeated(cluster, kind):
+    label = f"gitops-{kind.lower()}"
+    name = f"{kind.lower()}/{label}"
+
+    def apply(**container):
+        item = json.dumps(app(label, kind, [ROLLBACK], **container))
+        cluster.kubectl("apply", "--server-side", "--field-manager=gitops", "-f", "-", input=item)
+
+    def succeeds(seconds):
+        return cluster.kubectl("rollout", "status", name, f"--timeout={seconds}s", check=False).returncode == 0
+
+    def command():
+        return live(cluster, name)["spec"]["template"]["spec"]["containers"][0]["command"][0]
+
+    def fail():
+        apply(command=["/missing"])
+        wait_until("it is rolled back", lambda: is_rolled_back(cluster, name))
+        assert not succeeds(2)
+
+    apply()
+    wait_for_annotation(cluster, name, "skiff.kubernetes.io/accepted-revision")
+    fail()
+    assert command() == "sh"
+
+    # The working version is what the spec has already.
+    apply()
+    assert succeeds(60)
+
+    fail()
+    assert command() == "/missing"
+    before = live(cluster, name)["metadata"]["generation"], pod_names(cluster, label)
+    fail()
+    assert (live(cluster, name)["metadata"]["generation"], pod_names(cluster, label)) == before
+
+    cluster.kubectl("rollout", "undo", name)
+    assert succeeds(60) and command() == "sh"
+    assert pod_names(cluster, label) == before[1]
+
+
+@pytest.mark.long
+def test_helm_sees_a_rollback_and_can_try_again(cluster):
+    chart = cluster.bench.dir / "chart"
+    (chart / "templates").mkdir(parents=True)
+    (chart / "Chart.yaml").write_text("{apiVersion: v2, name: chart, version: 1.0.0}")
+
+    for number, program in enumerate(require_variable("SKIFF_HELM").split(":")):
+        label = f"helm{number}"
+        item = app(label, opt_in=[ROLLBACK], image="{{ .Values.image }}", imagePullPolicy="IfNotPresent")
+        item["spec"]["strategy"] = {"type": "Recreate"}
+        (chart / "templates/app.yaml").write_text(json.dumps(item))
+
+        def upgrade(image, label=label, program=program):
+            flags = ["--install", "--wait", "--timeout=30s", f"--set=image={image}"]
+            return cluster.bench.run(
+                program, f"--kubeconfig={cluster.kubeconfig}", "upgrade", label, chart, *flags, check=False
+            )
+
+        assert upgrade(IMAGE).returncode == 0
+        wait_for_annotation(cluster, f"deployment/{label}", "skiff.kubernetes.io/accepted-revision")
+
+        assert upgrade(f"skiff.local/{label}:2").returncode == 1
+        assert is_rolled_back(cluster, f"deployment/{label}")
+
+        (cluster.bench.dir / "skiff.local").mkdir(exist_ok=True)
+        cluster["s1"].skiff("image", "import", cluster.bench.image(f"skiff.local/{label}:2"))
+        assert upgrade(f"skiff.local/{label}:2").returncode == 0
 
 
 @pytest.mark.long

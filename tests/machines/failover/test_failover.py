@@ -132,6 +132,71 @@ def test_a_moved_pod_is_killed_without_running_again(cluster):
     wait_until("the kill is logged", lambda: "Killed the pod" in cluster["a1"].log())
 
 
+@pytest.mark.long
+def test_replacements_run_the_digest_of_their_original(cluster):
+    def publish(version):
+        archive = cluster.bench.image("moving:1", Env=["PATH=/bin", f"VERSION={version}"])
+        cluster["s1"].skiff("image", "import", archive)
+        archive.unlink()
+
+    def pod(**spec):
+        item = web_pod("a1", nodeSelector={"moving": "true"}, **spec)
+        item["containers"][0].update(image="moving:1", imagePullPolicy="Always")
+        item["initContainers"] = [{"name": "init", "image": "moving:1", "command": ["true"]}]
+        return item
+
+    def digests(node):
+        """Those of the ready pods on the node, once each workload has one there."""
+        pods = [item for item in cluster.pods().values() if item["spec"].get("nodeName") == node and is_ready(item)]
+        if len(pods) != 4 or sum(map(has_lease, pods)) != 3:
+            return None
+        lists = [item["status"][key] for item in pods for key in ["initContainerStatuses", "containerStatuses"]]
+        return {status["imageID"] for statuses in lists for status in statuses}
+
+    publish("good")
+    cluster.kubectl("label", "nodes", "a1", "a2", "moving=true")
+    job = {"template": {"metadata": {"annotations": FENCE}, "spec": pod(restartPolicy="Never")}}
+    cluster.apply(
+        workload("Deployment", "web", pod()),
+        workload("Deployment", "single", pod(), FENCE),
+        workload("StatefulSet", "db", pod(), FENCE),
+        {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "job"}, "spec": job},
+    )
+    good = wait_until("all run on a1", lambda: digests("a1"))
+
+    publish("broken")
+    with cluster["a1"].partitioned():
+        assert wait_until("all run on a2", lambda: digests("a2")) == good
+    cluster.wait_for_pods(4)
+    wait_until("the pods on a2 keep their leases", lambda: sum(map(has_lease, cluster.pods().values())) == 3)
+    with cluster["a2"].partitioned():
+        assert wait_until("all run on a1 again", lambda: digests("a1")) == good
+    assert not cluster.events("OriginalImageUnavailable")
+
+    cluster.kubectl("delete", "pod", "db-0")
+    assert cluster.wait_for_pods(1, "db")["db-0"]["status"]["containerStatuses"][0]["imageID"] not in good
+
+
+@pytest.mark.long
+def test_a_spare_whose_digest_is_gone_runs_the_tag_and_warns(cluster):
+    def publish(version):
+        archive = cluster.bench.image("removed:1", Env=["PATH=/bin", f"VERSION={version}"])
+        cluster["s1"].skiff("image", "import", archive)
+        archive.unlink()
+
+    pod = web_pod("a1")
+    pod["containers"][0]["image"] = "removed:1"
+    publish("first")
+    cluster.apply(workload("Deployment", "web", pod))
+    [original] = cluster.wait_for_pods(1)
+
+    cluster["s1"].skiff("image", "rm", "removed:1")
+    publish("second")
+    with cluster["a1"].partitioned():
+        wait_until("a spare serves", lambda: any(is_ready(p) for n, p in cluster.pods().items() if n != original), 120)
+        wait_until("it has warned", lambda: cluster.events("OriginalImageUnavailable"))
+
+
 def test_opting_out_releases_the_lease(cluster):
     start_fenced(cluster)
     cluster.kubectl("annotate", "pod", "db-0", "skiff.dev/failover=wait", "--overwrite")

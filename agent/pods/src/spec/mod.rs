@@ -10,6 +10,7 @@ pub mod docker;
 pub mod env;
 pub mod ephemeral;
 pub mod fields;
+pub mod original;
 pub mod resources;
 pub mod seccomp;
 pub mod translate;

@@ -25,6 +25,7 @@ use crate::probes::target::ProbeTarget;
 use crate::spec::admit;
 use crate::spec::docker;
 use crate::spec::env::environment;
+use crate::spec::original;
 use crate::spec::seccomp;
 use crate::spec::translate::container_id;
 use crate::spec::translate::{ContainerInputs, PodPaths, identity};
@@ -114,6 +115,18 @@ impl ContainerStarter {
         }
 
         let policy = container.image_pull_policy.as_deref();
+        if let Some(pinned) = original::image(&self.pod, container) {
+            match self.image(container, pinned.clone(), policy).await {
+                Err(StartError::Image { .. })
+                    if original::may_use_tag(&self.pod, container, jiff::Timestamp::now()) =>
+                {
+                    let message = format!("Cannot get {pinned}, which the original pod ran; using {name:?} instead");
+                    self.event(container, true, "OriginalImageUnavailable", message).await;
+                }
+                result => return result,
+            }
+        }
+
         let cached = self.image(container, name.clone(), policy).await?;
         let is_expected = docker::setting(&self.pod, IMAGE_IDS, &container.name).is_none_or(|id| id == cached.id);
         if is_expected || !cached.present || policy != Some("IfNotPresent") {

@@ -70,18 +70,24 @@ impl Controller for DaemonSets {
 
         let mut revisions = Revisions::read(context.view, parent, &selector, &mut plan);
         let current_revision = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
+        let (current_revision, rollback) = revisions.after_rollback(current_revision);
+        let target_spec =
+            rollback.as_ref().map(|_| DaemonSetSpec { template: current_revision.template(), ..spec.clone() });
+        let spec = target_spec.as_ref().unwrap_or(spec);
+
         let in_use: BTreeSet<_> = pods
             .iter()
             .filter_map(|pod| pod.labels.get(HASH))
             .map(|hash| format!("{}-{hash}", parent.name()))
             .collect();
-        let in_use = in_use.iter().map(String::as_str).chain([&*current_revision.name]).collect();
+        let failed = rollback.as_ref().map(|rollback| &*rollback.failed);
+        let in_use = in_use.iter().map(String::as_str).chain([&*current_revision.name]).chain(failed).collect();
         revisions.prune(context.view, &in_use, spec.revision_history_limit, &mut plan);
 
         let state = DaemonState::gather(context, parent, set, spec, current_revision.hash(), &pods);
         state.sync_nodes(context, &mut plan);
         state.roll(context, &mut plan);
-        status::status(context, &state, &mut plan);
+        status::status(context, &state, rollback.as_ref(), &mut plan);
         plan
     }
 

@@ -3,11 +3,13 @@
 use super::eligibility::Eligibility;
 use super::{DAEMONS, DaemonState, HASH};
 use crate::action::{Action, Context, Plan, value};
-use crate::pods;
 use crate::replica_failure::FAILURE;
+use crate::{pods, stalled};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
+use skiff_types::rollback::Rollback;
 
-pub fn status(context: &Context<'_>, state: &DaemonState<'_>, plan: &mut Plan) {
+/// After a rollback, no node counts as updated, so no client sees a success.
+pub fn status(context: &Context<'_>, state: &DaemonState<'_>, rollback: Option<&Rollback>, plan: &mut Plan) {
     let mut new = DaemonSetStatus { observed_generation: state.set.metadata.generation, ..Default::default() };
     let mut available = 0;
     let mut updated = 0;
@@ -35,14 +37,16 @@ pub fn status(context: &Context<'_>, state: &DaemonState<'_>, plan: &mut Plan) {
 
     let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
     new.number_available = non_zero(available);
-    new.updated_number_scheduled = non_zero(updated);
+    new.updated_number_scheduled = non_zero(updated).filter(|_| rollback.is_none());
     new.number_unavailable = non_zero(new.desired_number_scheduled - available);
 
     let old = state.set.status.clone().unwrap_or_default();
     let is_missing = new.current_number_scheduled < new.desired_number_scheduled;
     let retained =
         old.conditions.iter().flatten().filter(|condition| condition.type_ != FAILURE || is_missing).cloned();
-    new.conditions = Some(retained.collect::<Vec<_>>()).filter(|list| !list.is_empty());
+    let mut conditions: Vec<_> = retained.collect();
+    stalled::sync(&mut conditions, rollback, context.now);
+    new.conditions = Some(conditions).filter(|list| !list.is_empty());
     new.collision_count = old.collision_count;
 
     if new != old {

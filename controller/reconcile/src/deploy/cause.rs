@@ -8,9 +8,13 @@ pub use skiff_types::state_annotations::ROLLOUT_CAUSE as ANNOTATION;
 pub const ROLLED_BACK: &str = "rolled back";
 const CHARS_MAX: usize = 300;
 
+pub(super) fn shorten(text: &str) -> String {
+    text.chars().take(CHARS_MAX).collect()
+}
+
 /// Describes the workload's next generation.
 pub(super) fn set(workload: &mut Value, text: &str) {
-    let text: String = text.chars().take(CHARS_MAX).collect();
+    let text = shorten(text);
     let value = format!("{}: {text}", meta::generation(workload) + 1);
     ANNOTATION.set(workload, &value);
 

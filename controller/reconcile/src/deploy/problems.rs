@@ -173,6 +173,11 @@ impl Rollout<'_> {
         if !self.is_observed() || self.hold().is_some() {
             return Vec::new();
         }
+        if let Some(rollback) = self.rollback() {
+            // A changed ConfigMap may be about to start another rollout.
+            let detail = format!(" {}", rollback.message);
+            return vec![Problem { state: "it was", detail, patience_seconds: SHORT_SECONDS, ..Problem::default() }];
+        }
 
         let pods = self.current_pods();
         let mut found = Vec::new();

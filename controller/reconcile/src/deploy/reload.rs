@@ -6,7 +6,7 @@ use super::cause;
 use sha2::{Digest as _, Sha256};
 use skiff_json::{Value, json};
 use skiff_types::meta;
-use skiff_types::state_annotations::CONFIG_HASHES;
+use skiff_types::state_annotations::{CONFIG_HASHES, ROLLBACK};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The annotation with which a workload opts in.
@@ -90,6 +90,7 @@ pub fn plan(workload: &Value, sources: &[(Source, Option<String>)]) -> Option<Va
     if !changed.is_empty() {
         meta::set_annotation(&mut next["spec"]["template"], STAMP, &hash(&record));
         cause::set(&mut next, &format!("{} changed", changed.join(", ")));
+        ROLLBACK.remove(&mut next);
     }
     Some(next)
 }

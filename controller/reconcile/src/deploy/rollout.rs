@@ -1,7 +1,9 @@
 //! Finds the pods of a workload's current template, and decides whether its rollout is finished.
 
+use crate::stalled::STALLED;
 use skiff_json::Value;
 use skiff_objects::selector::LabelSelector;
+use skiff_types::rollback::Rollback;
 use skiff_types::{compose, meta};
 
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
@@ -109,6 +111,11 @@ impl<'a> Rollout<'a> {
             .then_some("its pods are updated when they are deleted")
     }
 
+    /// The rollback that the status reports.
+    pub(super) fn rollback(self) -> Option<Rollback> {
+        Rollback::of(self.workload).filter(|_| is_true(self.workload, STALLED))
+    }
+
     /// The workload's revisions, newest first.
     pub(super) fn history(self) -> Vec<&'a Value> {
         let mut revisions: Vec<_> =
@@ -169,6 +176,7 @@ impl<'a> Rollout<'a> {
 
         match self.kind() {
             _ if self.hold().is_some() => true,
+            _ if self.rollback().is_some() => false,
             "Pod" => pods.iter().all(is_up),
             "Job" if is_true(self.workload, "Failed") => goal == Goal::Started,
             "Job" => is_true(self.workload, "Complete") || (goal != Goal::Complete && pods.iter().any(is_up)),

@@ -82,3 +82,31 @@ fn a_repeated_variable_is_dropped_unless_it_is_used() {
         assert_eq!(env[count - 1]["value"], second);
     }
 }
+
+#[test]
+fn a_failed_template_stays_if_its_owner_would_miss_the_rollback_or_undo_it() {
+    let revision = |name: &str, number: i64| {
+        let metadata = json!({"name": name, "ownerReferences": [{"uid": "web", "controller": true}]});
+        json!({"metadata": metadata, "revision": number, "data": {"spec": {"template": {"spec": name}}}})
+    };
+    let revisions = [revision("good", 1), revision("bad", 2)];
+
+    for (manager, key, value, template) in [
+        ("kubectl", "other", "", "good"),
+        ("helm", "meta.helm.sh/release-name", "shop", "bad"),
+        ("kustomize-controller", "skiff.kubernetes.io/failed-revision", "bad", "bad"),
+        ("kustomize-controller", "skiff.kubernetes.io/failed-revision", "earlier", "good"),
+        ("skiff", "skiff.kubernetes.io/failed-revision", "bad", "good"),
+    ] {
+        let annotations =
+            json!({rollback::ANNOTATION: "true", "skiff.kubernetes.io/accepted-revision": "good", key: value});
+        let writers = json!([{"manager": manager, "fieldsV1": {"f:spec": {"f:template": {}}}}]);
+        let metadata = json!({"uid": "web", "annotations": annotations, "managedFields": writers});
+        let workload = json!({"kind": "StatefulSet", "metadata": metadata, "spec": {"template": {"spec": "bad"}}});
+        let rollout = Rollout { workload: &workload, revisions: &revisions, pods: &[], events: &[] };
+
+        let next = rollback::plan(rollout, &Problem::default(), jiff::Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(next["spec"]["template"]["spec"], template, "{manager} {value}");
+        assert_eq!(rollback::is_on_trial(Rollout { workload: &next, ..rollout }), template == "good");
+    }
+}

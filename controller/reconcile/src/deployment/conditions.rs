@@ -5,6 +5,7 @@ use super::{DeploymentState, REVISION, replicas};
 use crate::action::{Action, Context, Plan, time, value};
 use crate::clock::after;
 use crate::replica_failure::FAILURE;
+use crate::stalled;
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 
@@ -60,7 +61,7 @@ pub fn status(context: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Pla
     let mut new = DeploymentStatus {
         observed_generation: state.deployment.metadata.generation,
         replicas: non_zero(sum(state, status_field(|status| Some(status.replicas)))),
-        updated_replicas: non_zero(updated),
+        updated_replicas: non_zero(updated).filter(|_| !state.has_failed_template()),
         ready_replicas: non_zero(sum(state, status_field(|status| status.ready_replicas))),
         available_replicas: non_zero(available),
         unavailable_replicas: non_zero(total_spec.saturating_sub(available).max(0)),
@@ -70,7 +71,14 @@ pub fn status(context: &Context<'_>, state: &DeploymentState<'_>, plan: &mut Pla
     };
 
     let conditions = new.conditions.get_or_insert_default();
-    progress(context, state, &old, (updated, available), conditions, plan);
+    let was_stalled = stalled::sync(conditions, state.rollback.as_ref(), context.now);
+    if let Some(rollback) = &state.rollback {
+        // kubectl and Argo CD know no other reason for a failure.
+        set(conditions, context, ("Progressing", "False", "ProgressDeadlineExceeded", rollback.message.clone()));
+    } else {
+        conditions.retain(|condition| condition.type_ != "Progressing" || !was_stalled);
+        progress(context, state, &old, (updated, available), conditions, plan);
+    }
 
     let desired = state.desired_replicas();
     if available >= desired.saturating_sub(max_unavailable(state)) {

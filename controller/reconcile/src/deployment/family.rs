@@ -2,6 +2,7 @@
 
 use crate::action::{Action, EventNote};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
+use skiff_types::rollback::Rollback;
 use skiff_view::{Key, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +28,8 @@ pub(crate) struct DeploymentState<'a> {
     pub taken: BTreeSet<String>,
     /// The revision annotation for the Deployment: that of its newest ReplicaSet.
     pub revision: Option<i64>,
+    /// If it is set, `new` is its target, whichever template the spec has.
+    pub rollback: Option<Rollback>,
 }
 
 impl DeploymentState<'_> {
@@ -36,6 +39,11 @@ impl DeploymentState<'_> {
 
     pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(self.new.iter())
+    }
+
+    /// Whether the spec has a template that was rolled back.
+    pub fn has_failed_template(&self) -> bool {
+        self.rollback.as_ref().is_some_and(|rollback| rollback.keeps_template)
     }
 
     pub fn is_recreate(&self) -> bool {

@@ -17,6 +17,7 @@ pub use family::{DESIRED, MAX, REVISION, resource};
 pub(crate) use family::{DeploymentState, event, replicas};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 pub(crate) use replica_sets::scale_to;
+use skiff_types::rollback::Rollback;
 use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -129,10 +130,18 @@ fn gather<'a>(
 
     sets.sort_by_key(|set| (set.metadata.creation_timestamp.as_ref().map(|time| time.0), set.metadata.name.clone()));
     // If several match, after a race between controllers, use the oldest. That is deterministic, and it has the pods.
-    let new = sets.iter().find(|set| replica_sets::same_template(spec, set)).cloned();
+    let of_template = sets.iter().find(|set| replica_sets::same_template(spec, set));
+
+    let name = of_template.and_then(|set| set.metadata.name.as_deref());
+    let rollback = Rollback::in_metadata(meta).filter(|rollback| name.is_some_and(|name| rollback.applies_to(name)));
+    let target_name = rollback.as_ref().map(|rollback| &rollback.target);
+    let target = sets.iter().find(|set| set.metadata.name.as_ref() == target_name);
+    let rollback = rollback.filter(|_| target.is_some());
+
+    let new = target.filter(|_| rollback.is_some()).or(of_template).cloned();
     let old =
         sets.into_iter().filter(|set| new.as_ref().is_none_or(|new| new.metadata.uid != set.metadata.uid)).collect();
-    DeploymentState { deployment, spec, new, old, taken, revision: None }
+    DeploymentState { deployment, spec, new, old, taken, revision: None, rollback }
 }
 
 /// The Recreate strategy: all old pods terminate before new ones are created.

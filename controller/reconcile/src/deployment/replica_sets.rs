@@ -95,6 +95,11 @@ fn inherited_annotations(meta: &ObjectMeta) -> BTreeMap<String, String> {
 
 /// Gives the current template's ReplicaSet the newest revision. Creates it if it is missing and `may_create` is set.
 pub fn sync_revision(state: &mut DeploymentState<'_>, may_create: bool, plan: &mut Plan) {
+    // The failed revision stays the newest, so that `kubectl rollout undo` leaves it.
+    if state.has_failed_template() {
+        return;
+    }
+
     let newest_old = state.old.iter().map(|set| revision(&set.metadata)).max().unwrap_or(0);
     let next_revision = newest_old.saturating_add(1);
 
@@ -197,7 +202,7 @@ pub fn clean_up(state: &DeploymentState<'_>, plan: &mut Plan) {
         let status = new.status.clone().unwrap_or_default();
         status.available_replicas.unwrap_or(0) >= state.desired_replicas() && replicas(new) == state.desired_replicas()
     });
-    if !is_complete || skiff_types::bug!("history_kept_for_ever") {
+    if !is_complete || state.has_failed_template() || skiff_types::bug!("history_kept_for_ever") {
         return;
     }
 

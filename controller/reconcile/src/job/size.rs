@@ -121,6 +121,8 @@ impl JobState<'_> {
                 self.create(None, 0, plan);
             }
         }
+
+        crate::replacement::replace_moved(context, self.parent, plan);
         running
     }
 

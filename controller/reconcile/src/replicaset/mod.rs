@@ -12,7 +12,7 @@ mod tests;
 use crate::action::{Action, Context, Plan, value};
 use crate::owned::matches;
 use crate::parent::{BURST, Parent, Workload, create_burst};
-use crate::{Controller, Reads, backoff, pods, replica_failure};
+use crate::{Controller, Reads, backoff, pods, replacement, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use rank::related_per_node;
 use skiff_types::bug;
@@ -106,6 +106,7 @@ impl ReplicaSetState<'_> {
             let desired = spec.replicas.unwrap_or(1).max(0) as usize;
             if active.len() < desired && !(bug!("last_pod_not_made") && active.len() + 1 == desired) {
                 self.create(context, desired - active.len(), (&terminated, &active), &mut plan);
+                replacement::replace_moved(context, self.parent, &mut plan);
             } else {
                 self.remove(context.view, &mut replicas, active.len().saturating_sub(desired), &mut plan);
             }

@@ -8,7 +8,7 @@ use super::ReplicaSetState;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::failover::{Policy, policy};
-use crate::{nodes, parent, pods};
+use crate::{nodes, parent, pods, replacement};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use skiff_types::fencing::{SPARE_FOR, is_unreachable};
@@ -107,6 +107,10 @@ impl ReplicaSetState<'_> {
             Some(due) if due <= context.now => {
                 let mut object = self.parent.pod(template);
                 object["metadata"]["annotations"][SPARE_FOR] = newest.replica_id().into();
+                if let Some(original) = pods.iter().find(|pod| pod.images.is_some()) {
+                    replacement::inherit_images(context.view, original, &mut object);
+                }
+
                 let name = &newest.identity.key.name;
                 let node = newest.node.as_deref().unwrap_or_default();
                 let message = format!("Created spare pod * for {name}: node {node} stopped sending heartbeats");

@@ -18,7 +18,7 @@ use crate::action::{Action, Context, Plan};
 use crate::owned::{self, matches};
 use crate::parent::Parent;
 use crate::revisions::Revisions;
-use crate::{Controller, Reads, replica_failure};
+use crate::{Controller, Reads, replacement, replica_failure};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use members::{REVISION, STATEFUL, StatefulSetState, ordinal};
 use skiff_view::{Change, Key, Pod, View};
@@ -87,14 +87,17 @@ impl Controller for StatefulSets {
         let updated = revisions.ensure_current(context.view, &spec.template, HASH, &mut plan);
         let current_name = set.status.as_ref().and_then(|status| status.current_revision.as_deref());
         let current = current_name.and_then(|name| revisions.named(name)).unwrap_or(&updated).clone();
+        let (updated, rollback) = revisions.after_rollback(updated);
         let state = StatefulSetState::new(parent, set, spec, &pods, current, updated);
 
         state.step(context, &mut plan);
-        status::status(context, &state, &pods, &mut plan);
+        replacement::replace_moved(context, parent, &mut plan);
+        status::status(context, &state, &pods, rollback.as_ref(), &mut plan);
 
         let mut in_use: BTreeSet<_> =
             pods.iter().filter_map(|pod| pod.labels.get(REVISION)).map(String::as_str).collect();
         in_use.extend([&*state.current.name, &*state.updated.name]);
+        in_use.extend(rollback.as_ref().map(|rollback| &*rollback.failed));
         revisions.prune(context.view, &in_use, spec.revision_history_limit, &mut plan);
         plan
     }

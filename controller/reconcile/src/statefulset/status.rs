@@ -2,13 +2,21 @@
 
 use super::{REVISION, STATEFUL, StatefulSetState};
 use crate::action::{Action, Context, Plan, value};
-use crate::pods;
 use crate::replica_failure::FAILURE;
+use crate::{pods, stalled};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
+use skiff_types::rollback::Rollback;
 use skiff_view::Pod;
 use std::sync::Arc;
 
-pub fn status(context: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
+/// After a rollback, the update revision is the failed one and no pod counts as updated, so no client sees a success.
+pub fn status(
+    context: &Context<'_>,
+    state: &StatefulSetState<'_>,
+    pods: &[Arc<Pod>],
+    rollback: Option<&Rollback>,
+    plan: &mut Plan,
+) {
     let min_ready = state.spec.min_ready_seconds.unwrap_or(0);
     let count = |predicate: &dyn Fn(&Pod) -> bool| {
         i32::try_from(pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(i32::MAX)
@@ -32,22 +40,21 @@ pub fn status(context: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<P
     let non_zero = |count: i32| Some(count).filter(|count| *count != 0);
 
     let old = state.set.status.clone().unwrap_or_default();
-    let mut conditions = old.conditions.clone();
-    if let Some(list) = &mut conditions {
-        list.retain(|condition| condition.type_ != FAILURE || total < desired);
-    }
+    let mut conditions = old.conditions.clone().unwrap_or_default();
+    conditions.retain(|condition| condition.type_ != FAILURE || total < desired);
+    stalled::sync(&mut conditions, rollback, context.now);
 
     let new = StatefulSetStatus {
         available_replicas: Some(available),
         collision_count: old.collision_count.or(Some(0)),
-        conditions: conditions.filter(|list| !list.is_empty()),
+        conditions: Some(conditions).filter(|list| !list.is_empty()),
         current_replicas: non_zero(on_revision(&current.name)),
         current_revision: Some(current.name.clone()),
         observed_generation: state.parent.meta.generation,
         ready_replicas: non_zero(ready),
         replicas: total,
-        update_revision: Some(state.updated.name.clone()),
-        updated_replicas: non_zero(updated),
+        update_revision: Some(rollback.map_or(&state.updated.name, |rollback| &rollback.failed).clone()),
+        updated_replicas: non_zero(updated).filter(|_| rollback.is_none()),
     };
 
     if new != old {

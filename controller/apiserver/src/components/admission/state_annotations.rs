@@ -4,6 +4,7 @@
 use super::Admission;
 use crate::components::auth::user::{MASTERS, UserInfo};
 use skiff_json::Value;
+use skiff_types::rollback::Rollback;
 use skiff_types::state_annotations;
 
 /// The users of the rollouts task, and of the autoscaler, volume and snapshot controllers.
@@ -23,6 +24,10 @@ pub fn protect(admission: &Admission<'_>, object: &mut Value) {
 
     for annotation in annotations {
         annotation.restore(object, admission.old.unwrap_or(&Value::Null));
+    }
+
+    if let Some(old) = admission.old.filter(|_| kind.group == "apps" && admission.call.info.subresource.is_empty()) {
+        Rollback::end_on_update(object, old);
     }
 }
 
